@@ -19,9 +19,6 @@ pub(crate) const BLOCK_BYTES: usize = 4 << 20;
 /// Format 2 adds `lineage` and `placement`.
 const FORMAT: u32 = 2;
 
-/// Below this feature level, backups keep format 1, so that Kvorum 0.2 can restore them after a rollback.
-const FORMAT_LEVEL: u16 = 3;
-
 /// The content of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Manifest {
@@ -116,7 +113,7 @@ impl Manifest {
             users: topology.users.clone(),
             shards,
             lineage: topology.lineage.clone(),
-            placement: if topology.level >= FORMAT_LEVEL { placement.collect() } else { BTreeMap::new() },
+            placement: placement.collect(),
         }
     }
 
@@ -156,8 +153,7 @@ impl Manifest {
     }
 
     pub(crate) fn encode(&self) -> String {
-        let format = if self.lineage.is_empty() && self.placement.is_empty() { 1 } else { FORMAT };
-        let envelope = Envelope { format, checksum: NO_CHECKSUM.to_owned(), backup: self };
+        let envelope = Envelope { format: FORMAT, checksum: NO_CHECKSUM.to_owned(), backup: self };
         let text =
             serde_json::to_string_pretty(&envelope).expect("numbers and texts have a JSON form") + "\n";
         text.replacen(NO_CHECKSUM, &checksum(&text), 1)

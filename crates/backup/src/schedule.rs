@@ -9,7 +9,7 @@ use crate::retention::{ABANDONED_MS, remove_incomplete, remove_old_with_logs};
 use crate::store::Store;
 use crate::take::{CompletedBackup, Origin, take_with_cut};
 use anyhow::{Context, Result};
-use kvorum_cluster::FEATURE_LEVEL;
+use kvorum_cluster::FeatureLevel;
 use kvorum_node::{BackupListing, Node};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -79,7 +79,7 @@ impl Schedule {
     async fn take_backups(&self, node: &Node, bases: &BaseBackups) {
         // Remembers the mount of a directory on every server. A backup would report the error.
         let _ = self.with_store(node, |_, _| Ok(())).await;
-        // The cluster records nothing at level 1.
+        // The cluster may have failed to record it.
         let mut last: Option<CompletedBackup> = None;
         let mut retry_pause = LOOK_INTERVAL;
         let mut cleanup_retry = None;
@@ -87,7 +87,9 @@ impl Schedule {
         let mut extra_spacing = LOOK_INTERVAL;
         loop {
             sleep(LOOK_INTERVAL).await;
-            let Some(view) = node.view().filter(|_| node.leads_meta_group()) else {
+            let Some(view) =
+                node.view().filter(|view| view.topology.level.is_served() && node.leads_meta_group())
+            else {
                 node.backup_status().send_modify(|status| {
                     status.backup_failure = None;
                     status.retention_failure = None;
@@ -175,7 +177,7 @@ impl Schedule {
     ) -> Result<T> {
         let schedule = self.clone();
         let data_dir = node.config().dir.clone();
-        let is_small = node.config().data_memory.at(FEATURE_LEVEL) < SMALL_SERVER_BYTES;
+        let is_small = node.config().data_memory < SMALL_SERVER_BYTES;
         let (done, outcome) = oneshot::channel();
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
             let store = Store::open_pinned(&schedule.to, &data_dir);

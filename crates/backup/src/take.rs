@@ -5,7 +5,6 @@ use crate::meter::BackupMeter;
 use crate::retention::{ABANDONED_MS, remove_incomplete};
 use crate::store::Store;
 use anyhow::{Context, Result, ensure};
-use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_node::AdminCredentials;
 use kvorum_node::{AdminError, BackupCut, BackupParts, FailoverClient};
 use std::time::{Duration, Instant};
@@ -90,16 +89,14 @@ pub(crate) fn take_with_cut(
         std::thread::sleep(pause);
         pause = PAUSES.1.min(2 * pause);
     };
-    if backup.manifest.level.supports(Feature::BackupTimes) {
-        let record = |client: &mut FailoverClient| {
-            runtime.block_on(client.current().record_backup(cut.at_ms, origin == Origin::Schedule))
-        };
-        let mut recorded = record(&mut client);
-        if recorded.is_err() && origin == Origin::Command && runtime.block_on(fail_over(&mut client)) {
-            recorded = record(&mut client);
-        }
-        backup.unrecorded = recorded.err().map(|error| error.to_string());
+    let record = |client: &mut FailoverClient| {
+        runtime.block_on(client.current().record_backup(cut.at_ms, origin == Origin::Schedule))
+    };
+    let mut recorded = record(&mut client);
+    if recorded.is_err() && origin == Origin::Command && runtime.block_on(fail_over(&mut client)) {
+        recorded = record(&mut client);
     }
+    backup.unrecorded = recorded.err().map(|error| error.to_string());
     Ok((backup, cut))
 }
 

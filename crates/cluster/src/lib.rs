@@ -34,7 +34,10 @@ pub use kvorum_keyspace::SplitMix64;
 pub use leaders::failover::{FailoverEvent, FailoverWatch, MasterNames, Picture, SentinelId, quorum};
 pub use leaders::liveness::{Evidence, Heartbeat, Liveness, Outage, ServingLeaders};
 pub use leaders::{Leader, Leaders, ShownRole, View};
-pub use level::{BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel, NewerLevel, VERSION, VersionOf};
+pub use level::{
+    BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel, NewerLevel, OLDEST_SERVED_LEVEL, UnservedLevel,
+    VERSION, VersionOf,
+};
 pub use origin::{ClusterOrigin, gives_way};
 pub use route::{ExpectedRole, Intent, Route, route};
 pub use settings::{

@@ -29,12 +29,12 @@ impl Recount {
 pub enum OverLimit {
     #[error(
         "level {NEW_LEVEL} counts the data of shard {shard} as {} bytes instead of {}, and maxmemory is {limit}, so \
-         keys would be evicted or writes rejected. Raise maxmemory, or delete keys", bytes.new, bytes.old
+         keys would be evicted or writes rejected. Raise maxmemory in the configuration", bytes.new, bytes.old
     )]
     Shard { shard: ShardId, bytes: Recount, limit: u64 },
     #[error(
         "level {NEW_LEVEL} counts the data on server {server} as {} bytes instead of {}, and its server-memory leaves \
-         {limit} for data, so keys would be evicted or writes rejected. Give it more memory, or delete keys", bytes.new, bytes.old
+         {limit} for data, so keys would be evicted or writes rejected. Give it more memory", bytes.new, bytes.old
     )]
     Server { server: ServerId, bytes: Recount, limit: u64 },
 }

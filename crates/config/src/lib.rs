@@ -23,7 +23,7 @@ pub use settings::reload::Reloaded;
 pub use settings::{Config, ServerSetting, SettingChange, Settings, is_secret_setting, reachable};
 pub use sources::proxy::{ProxyConfig, ProxyFlags, UpstreamTls};
 pub use sources::rewrite::{RewriteError, RewriteScope, replace_file, rewrite_users};
-pub use sources::{Ambiguity, Source, unknown_variable};
+pub use sources::{Source, unknown_variable, whitespace_warning};
 pub use units::{Bytes, parse_bytes};
 pub use values::{
     AuthClients, Bootstrap, BootstrapDurability, DebugCommand, EndpointAnnounce, EndpointOrder,

@@ -20,7 +20,7 @@ pub struct ClusterView {
     pub mode: Mode,
     /// The feature level of the cluster.
     pub level: u16,
-    /// The number of databases, without the pinned ones: a proxy of version 0.3 would route those by key.
+    /// The number of databases, without the pinned ones.
     pub databases: u16,
     /// Whether databases 1 to 15 exist as [pinned](kvorum_keyspace::home_slot) ones.
     #[serde(default)]

@@ -2,10 +2,14 @@
 //!
 //! A log must produce the same data and replies in every version. So a change to `apply`, to stored bytes or
 //! to messages between servers gets a [`Feature`] at the newest level, and the code keeps the old behaviour
-//! for lower levels. A released level is frozen: see `docs/contribute/releasing.md`.
+//! for lower levels. A released level is frozen: see `docs/contribute/releasing.md`. Outside `apply` and the readers
+//! of stored data, no code tests for a feature that every served level has.
 
 /// The highest level that this version knows.
 pub const FEATURE_LEVEL: u16 = 5;
+
+/// The lowest level at which a cluster serves clients. Data of a lower one is only replayed, and then raised to it.
+pub const OLDEST_SERVED_LEVEL: u16 = 4;
 
 /// The level of data that does not state its level.
 pub const BASE_LEVEL: u16 = 1;
@@ -49,8 +53,8 @@ pub enum Feature {
     ShortCursors,
     /// HELP is generated from the command table.
     GeneratedHelp,
-    /// Scripts see Redis version 7.4.
-    RedisVersion74,
+    /// Scripts see the current version of Redis, because no log holds them.
+    CurrentInterpreter,
     /// FCALL ignores the case of function names.
     CaseInsensitiveFunctions,
     /// Stream consumers have separate times for their last attempt and their last delivery.
@@ -169,7 +173,7 @@ impl Feature {
             | Feature::OrderedRandomKey
             | Feature::ShortCursors
             | Feature::GeneratedHelp
-            | Feature::RedisVersion74
+            | Feature::CurrentInterpreter
             | Feature::CaseInsensitiveFunctions
             | Feature::ConsumerActivity
             | Feature::ReadLastEntry
@@ -225,11 +229,19 @@ impl Feature {
 pub trait FeatureLevel: Copy {
     /// Whether the feature is enabled at this level.
     fn supports(self, feature: Feature) -> bool;
+
+    /// Whether a cluster serves clients at this level.
+    fn is_served(self) -> bool;
 }
 
 impl FeatureLevel for u16 {
     #[inline]
     fn supports(self, feature: Feature) -> bool {
         self >= feature.level()
+    }
+
+    #[inline]
+    fn is_served(self) -> bool {
+        self >= OLDEST_SERVED_LEVEL
     }
 }

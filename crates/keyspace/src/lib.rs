@@ -55,7 +55,7 @@ pub use kvorum_value::scratch;
 pub use kvorum_value::{
     DecodeError, DefragCounts, DefragCursor, DefragStep, Defragment, ModuleField, ModuleSink, ModuleSource,
 };
-pub use level::{BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel};
+pub use level::{BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel, OLDEST_SERVED_LEVEL};
 pub use moves::export::Export;
 pub use moves::pieces::Piece;
 pub use moves::staging::{LIBRARY_CONFLICT, Staging, StagingSnapshot};

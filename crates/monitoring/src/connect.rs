@@ -1,6 +1,6 @@
 //! The addresses and options from which the console builds connection strings. It never reads a password.
 
-use kvorum_cluster::{Address, Feature, FeatureLevel, Mode, Topology};
+use kvorum_cluster::{Address, Mode, Topology};
 use kvorum_config::{InternalClients, TlsMode};
 use kvorum_frontend::{Addressing, DEFAULT_USER, ServerStatus};
 use kvorum_node::Node;
@@ -53,8 +53,7 @@ pub(crate) fn json(node: &Node, status: &ServerStatus) -> String {
     let options = node.view().filter(|_| !node.is_removed()).map(|view| {
         let topology = &view.topology;
         let is_standalone = topology.mode == Mode::Standalone;
-        let has_endpoint =
-            status.has_endpoint_port() && (is_standalone || topology.level.supports(Feature::Sessions));
+        let has_endpoint = status.has_endpoint_port();
         let start = &settings.start;
         let internal = (start.internal_clients != InternalClients::None).then(|| {
             let view = Addressing::Internal.view(std::sync::Arc::clone(&view));

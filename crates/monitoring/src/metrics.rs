@@ -7,11 +7,10 @@
 //! CONFIG RESETSTAT resets the counters of a port; to Prometheus that looks like a restart.
 
 use crate::import;
-use kvorum_cluster::{BASE_LEVEL, Feature};
 use kvorum_config::Config;
 use kvorum_frontend::{
-    MemoryReport, OomCause, PortSnapshot, PortStatus, ProxyStatus, ServerSnapshot, ServerStatus, TlsStatus,
-    process_start, redis_version,
+    MemoryReport, OomCause, PortSnapshot, PortStatus, ProxyStatus, REDIS_VERSION, ServerSnapshot,
+    ServerStatus, TlsStatus, process_start,
 };
 use kvorum_node::{Buckets, CrossSlotStats, Metrics, Node, Shard};
 use prometheus::TextEncoder;
@@ -93,7 +92,7 @@ pub(crate) fn render(node: &Node, status: &ServerStatus, health: impl FnOnce(&mu
     certificates(&status.tls(node.config()), &mut out);
     backups(node, &status.settings().start, &mut out);
     memory(&server.memory, &mut out);
-    process(view.map_or(BASE_LEVEL, |view| view.topology.level), &mut out);
+    process(&mut out);
     out.text()
 }
 
@@ -106,8 +105,7 @@ pub(crate) fn render_proxy(proxy: &ProxyStatus) -> String {
     proxy.metrics(&mut out);
     certificates(&proxy.tls(), &mut out);
     access(&status.snapshot(), &mut out);
-    // A proxy needs this level.
-    process(Feature::Sessions.level(), &mut out);
+    process(&mut out);
     out.text()
 }
 
@@ -552,7 +550,7 @@ fn backups(node: &Node, config: &Config, out: &mut dyn Metrics) {
 }
 
 /// The metrics of the process.
-fn process(level: u16, out: &mut dyn Metrics) {
+fn process(out: &mut dyn Metrics) {
     let memory = kvorum_platform::memory::usage();
     out.counter(
         "process_cpu_seconds_total",
@@ -575,7 +573,7 @@ fn process(level: u16, out: &mut dyn Metrics) {
     if let Some(most) = kvorum_platform::process::open_file_limit() {
         out.gauge("process_max_fds", "Limit on open file descriptors.", &[], most as f64);
     }
-    let build = [("version", env!("CARGO_PKG_VERSION")), ("redis_version", redis_version(level))];
+    let build = [("version", env!("CARGO_PKG_VERSION")), ("redis_version", REDIS_VERSION)];
     out.gauge("kvorum_build_info", "Kvorum version and compatible Redis version.", &build, 1.0);
 }
 

@@ -133,11 +133,9 @@ fn weak_tables_and_dumps_do_not_accumulate_memory() {
 fn registered_functions_survive_a_collection_during_the_load() {
     let budget = Budget { work: 1_000_000, memory: 256 << 10 };
     let source = b"#!lua name=l\nredis.register_function('f', function() return 1 end) for i = 1, 10000 do local t = {} end";
-    for version in [RedisVersion::V7_4, RedisVersion::V8_6] {
-        let library = Library::load(version, source, budget, &mut Plain::default()).unwrap();
-        let outcome = library.call("f", &[], &[], budget, &mut Plain::default()).unwrap();
-        assert_eq!(outcome.end, End::Reply(Reply::Integer(1)));
-    }
+    let library = Library::load(RedisVersion::V8_6, source, budget, &mut Plain::default()).unwrap();
+    let outcome = library.call("f", &[], &[], budget, &mut Plain::default()).unwrap();
+    assert_eq!(outcome.end, End::Reply(Reply::Integer(1)));
     // The frozen collector frees them, which must not panic.
     let library = Library::load(RedisVersion::V7_0, source, budget, &mut Plain::default()).unwrap();
     let outcome = library.call("f", &[], &[], budget, &mut Plain::default()).unwrap();
@@ -145,15 +143,13 @@ fn registered_functions_survive_a_collection_during_the_load() {
 }
 
 #[test]
-fn older_versions_keep_their_limits() {
+fn version_7_0_keeps_its_limits() {
     let source = b"local w = setmetatable({}, {__mode = 'v'}) w[1] = {} collectgarbage() assert(w[1])
         assert(not pcall(string.dump, function() end))
         assert(string.find('', string.rep('a*', 199)) and not pcall(string.find, '', string.rep('a*', 200)))
         assert(tostring(tonumber('nan')) == '-nan')";
-    for version in [RedisVersion::V7_0, RedisVersion::V7_4] {
-        let script = Script::compile_for(version, source, BUDGET).unwrap();
-        assert_eq!(script.run(&[], &[], BUDGET, &mut Plain::default()).end, End::Reply(Reply::Null));
-    }
+    let script = Script::compile_for(RedisVersion::V7_0, source, BUDGET).unwrap();
+    assert_eq!(script.run(&[], &[], BUDGET, &mut Plain::default()).end, End::Reply(Reply::Null));
 }
 
 #[test]
@@ -163,7 +159,6 @@ fn a_library_can_be_the_last_operand_of_or() {
         Script::compile_for(version, source, BUDGET).unwrap().run(&[], &[], BUDGET, &mut Plain::default()).end
     };
     assert_eq!(end(RedisVersion::V8_6), End::Reply(Reply::Integer(5)));
-    assert_eq!(end(RedisVersion::V7_4), End::Reply(Reply::Integer(5)));
     assert_eq!(end(RedisVersion::V7_0), End::OutOfWork, "logs of level 1 are frozen");
 }
 

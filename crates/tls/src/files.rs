@@ -1,6 +1,6 @@
 //! Reads certificates and keys from PEM and DER files, and recognises the formats that need a conversion.
 
-use crate::{remedy, text, x509};
+use crate::{remedy, x509};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::fmt::Display;
@@ -91,8 +91,9 @@ fn pem_text(path: &Path, bytes: &[u8]) -> Result<Vec<u8>, TlsError> {
         let why = format!("PKCS#12 (PFX) files are not supported. {}", remedy::convert_pkcs12(path));
         return Err(TlsError::at(path, why));
     }
-    let text = text::normalize(bytes).map_err(|error| TlsError::at(path, error))?;
-    Ok(String::from_utf8_lossy(&text).replace('\u{feff}', "").into_bytes())
+    // DER is no text, and the labels around a PEM block can have any encoding. The parser checks the blocks.
+    let (text, _, _) = encoding_rs::UTF_8.decode(bytes);
+    Ok(text.replace('\u{feff}', "").into_bytes())
 }
 
 fn contains(bytes: &[u8], part: &[u8]) -> bool {

@@ -1,81 +1,53 @@
-//! Decodes text files as editors save them: with a byte order mark, as UTF-16, or with CR line endings.
-
-use std::borrow::Cow;
+//! Turns the bytes of a file into text.
 
 /// Why a file is not text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TextError {
-    /// It starts like UTF-16, but is truncated or has an unpaired surrogate.
-    #[error("the file is not valid UTF-16; save it as UTF-8")]
-    InvalidUtf16,
-    /// It is binary, or in a legacy encoding.
-    #[error("the file is neither UTF-8 nor UTF-16 text; save it as UTF-8")]
-    InvalidUtf8,
+    /// It is binary, in a legacy encoding, or UTF-16 without a byte order mark.
+    #[error("the file is not valid text; save it as UTF-8")]
+    Encoding,
+    /// Its lines would be read as one.
+    #[error("the file has CR line endings; save it with LF or CRLF")]
+    LineEndings,
 }
 
-/// The text of a UTF-8 or UTF-16 file; see [`normalize`].
+/// The text of a UTF-8 file, or of a UTF-16 file with a byte order mark, without that mark.
 ///
 /// # Errors
-/// When the file has another encoding.
+/// See [`TextError`]. No byte is ever replaced, because that would change a password.
 pub fn decode(file: &[u8]) -> Result<String, TextError> {
-    String::from_utf8(normalize(file)?).map_err(|_| TextError::InvalidUtf8)
-}
-
-/// Converts UTF-16 to UTF-8, removes a byte order mark, and turns CR into LF in a file without any LF. Other bytes are kept.
-///
-/// # Errors
-/// When the file is invalid UTF-16.
-pub fn normalize(file: &[u8]) -> Result<Vec<u8>, TextError> {
-    let bytes = match utf16_byte_order(file) {
-        Some(unit) => Cow::Owned(from_utf16(file, unit)?.into_bytes()),
-        None => Cow::Borrowed(file),
-    };
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    if bytes.contains(&b'\n') {
-        return Ok(bytes.to_vec());
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(file);
+    if is_malformed || text.contains('\0') {
+        return Err(TextError::Encoding);
     }
-    Ok(bytes.iter().map(|&byte| if byte == b'\r' { b'\n' } else { byte }).collect())
-}
-
-/// Whether the file starts with a UTF-16 byte order mark, or with two Latin characters in UTF-16.
-#[must_use]
-pub fn is_utf16(file: &[u8]) -> bool {
-    utf16_byte_order(file).is_some()
-}
-
-fn utf16_byte_order(file: &[u8]) -> Option<fn([u8; 2]) -> u16> {
-    match file {
-        [0xff, 0xfe, ..] | [1..=255, 0, 1..=255, 0, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=255, 0, 1..=255, ..] => Some(u16::from_be_bytes),
-        _ => None,
+    if text.lines().any(|line| line.trim_end().contains('\r')) {
+        return Err(TextError::LineEndings);
     }
-}
-
-fn from_utf16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, []) = file.as_chunks::<2>() else { return Err(TextError::InvalidUtf16) };
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.map_err(|_| TextError::InvalidUtf16)
+    Ok(text.into_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn utf_16(text: &str, bytes_of: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes_of).collect()
+    }
+
     #[test]
-    fn every_encoding_gives_the_same_text() {
-        for text in ["käse\n€\n", "\u{feff}käse\n€\n", "käse\r€\r"] {
-            let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-            for file in [text.as_bytes(), &little, &big] {
-                assert_eq!(decode(file).unwrap(), "käse\n€\n", "{file:?}");
-            }
-            assert_eq!(decode(&little[..5]), Err(TextError::InvalidUtf16));
+    fn a_byte_order_mark_selects_the_encoding() {
+        let marked = "\u{feff}käse\r\n€\n";
+        for file in [marked.into(), utf_16(marked, u16::to_le_bytes), utf_16(marked, u16::to_be_bytes)] {
+            assert_eq!(decode(&file).unwrap(), "käse\r\n€\n", "{file:?}");
         }
     }
 
     #[test]
-    fn other_bytes_are_never_replaced() {
-        assert_eq!(normalize(b"k\xe4se\r\n").unwrap(), b"k\xe4se\r\n");
-        assert_eq!(decode(b"k\xe4se"), Err(TextError::InvalidUtf8));
+    fn nothing_is_guessed_or_replaced() {
+        let unmarked = utf_16("cheese", u16::to_le_bytes);
+        for file in [b"k\xe4se", &unmarked[..], b"\xff\xfek\0s"] {
+            assert_eq!(decode(file), Err(TextError::Encoding), "{file:?}");
+        }
+        assert_eq!(decode(b"one\rtwo\r"), Err(TextError::LineEndings));
     }
 }

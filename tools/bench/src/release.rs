@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::os::binary::{target_dir, workspace};
 
-/// The commits of the releases that can run in one cluster with this version: 0.4.0 to 0.1.0.
-pub(crate) const UPGRADABLE: [&str; 4] = ["ffd3d35", "9df63f1", "0021cce", "b194e70"];
+/// The commit of the release that can run in one cluster with this version: 0.4.0.
+pub(crate) const UPGRADABLE: [&str; 1] = ["ffd3d35"];
 
 /// The program of a commit, in the profile `release`. It is built once, and kept below `target/releases`.
 pub(crate) fn program(commit: &str) -> Result<PathBuf> {

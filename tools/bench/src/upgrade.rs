@@ -1,4 +1,4 @@
-//! `upgrade`: workloads on a cluster of each earlier release, while it is upgraded to this version.
+//! `upgrade`: workloads on a cluster of the previous release, while it is upgraded to this version.
 
 use std::path::Path;
 use std::process::Command;
@@ -34,12 +34,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let earlier = release::program(commit)?;
         let target = if args.leader_ports { "--target=leader-ports" } else { "--target=kvorum" };
         upgrade_from(&earlier, &[target], args).with_context(|| format!("upgrading from {commit}"))?;
-        let has_proxy = Command::new(&earlier).args(["proxy", "--help"]).output()?.status.success();
-        if has_proxy {
-            let mode = if args.leader_ports { "--mode=standalone" } else { "--mode=cluster" };
-            upgrade_from(&earlier, &["--via=proxy", mode], args)
-                .with_context(|| format!("upgrading from {commit}, through proxies of both versions"))?;
-        }
+        let mode = if args.leader_ports { "--mode=standalone" } else { "--mode=cluster" };
+        upgrade_from(&earlier, &["--via=proxy", mode], args)
+            .with_context(|| format!("upgrading from {commit}, through proxies of both versions"))?;
     }
     Ok(())
 }

@@ -62,7 +62,7 @@ fn top_level_modules_form_no_import_cycle() {
 #[test]
 fn few_lines_outside_the_role_types_test_a_role() {
     let marks = "Role::DataPort( Role::Endpoint( Role::Proxy( .is_endpoint() client.is_endpoint .is_sentinel() \
-        .uses_base_port.is_on .uses_sentinel_port.is_on .needs_leader.is_on .checks_slots() .is_seed_node() \
+        .uses_base_port.is_on .uses_sentinel_port.is_on .checks_slots() .is_seed_node() \
         .expects_leader() .upstream() node().is_";
     let mut tests = Vec::new();
     for (module, source) in sources(&crate_dir("frontend").join("src")) {

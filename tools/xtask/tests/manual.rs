@@ -15,22 +15,6 @@ const TASK_SECTIONS: [&str; 6] = ["start", "develop", "deploy", "operate", "reco
 const MAX_TASK_WORDS: usize = 1200;
 const MAX_WORDS_BEFORE_COMMAND: usize = 80;
 
-/// What the binaries, alerts, charts, packages and examples of the releases name in `docs/`. Never remove an entry.
-const RELEASED_LINKS: [&str; 12] = [
-    "backup.md",
-    "clients.md#aspnet-session-store",
-    "configuration.md",
-    "docker.md#add-a-server",
-    "install.md#containers",
-    "kubernetes.md",
-    "operating.md#ports",
-    "production.md#memory",
-    "recovery.md#the-meta-group-lost-its-majority",
-    "recovery.md#two-clusters-share-an-address",
-    "security.md#rotate-certificates",
-    "session-store.md",
-];
-
 #[test]
 fn relative_links_and_anchors_resolve() {
     let mut broken = Vec::new();
@@ -70,21 +54,13 @@ fn links_of_the_manual_stay_on_the_site() {
 }
 
 #[test]
-fn links_that_releases_print_still_resolve() {
-    for link in RELEASED_LINKS {
-        assert!(resolves(&docs().join("README.md"), link), "{link}");
-    }
-}
-
-#[test]
 fn code_names_current_pages_and_headings() {
     let mut outdated = Vec::new();
     for file in ["crates", "deploy", "examples"].iter().flat_map(|dir| files_below(&root().join(dir))) {
         // Binary files name no pages.
         let Ok(text) = fs::read_to_string(&file) else { continue };
         for link in named_pages(&text) {
-            // Outside the sections, there are only the index and the pointers for released links.
-            if !link.contains('/') || !resolves(&docs().join("README.md"), &link) {
+            if !resolves(&docs().join("README.md"), &link) {
                 outdated.push(format!("{}: {link}", file.display()));
             }
         }

@@ -17,7 +17,6 @@ use crate::retention::is_complete;
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use kvorum_cluster::{ShardId, Topology, View};
-use kvorum_keyspace::{Feature, FeatureLevel};
 use kvorum_node::Node;
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -249,10 +248,7 @@ impl Coordinator<'_> {
     async fn write_cursor(&self, cursor: &Cursor) -> Result<()> {
         let cluster_id = self.cluster_id.clone();
         let copy = cursor.clone();
-        let is_numbered =
-            self.node.view().is_some_and(|view| view.topology.level.supports(Feature::NumberedCursors));
-        let last = self.progress.lock().cursor_number;
-        let number = last + u64::from(is_numbered || last > 0);
+        let number = self.progress.lock().cursor_number + 1;
         // A write that fails may have stored its object, so its number is used up too.
         self.progress.lock().cursor_number = number;
         self.store.run(move |store| copy.save(store, &cluster_id, number)).await?;

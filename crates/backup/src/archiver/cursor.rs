@@ -5,7 +5,6 @@ use super::marks::LogMark;
 use super::protocol::encode;
 use crate::archive;
 use crate::store::Store;
-use crate::store::unless_immutable;
 use anyhow::Result;
 use kvorum_cluster::{ShardId, Topology};
 use kvorum_raft::wal::Position;
@@ -98,15 +97,7 @@ impl Cursor {
     }
 
     pub(super) fn save(&self, store: &Store, cluster_id: &str, number: u64) -> Result<()> {
-        let outcome = store.put(&archive::cursors::name(cluster_id, number), &encode(self));
-        if number > 0 {
-            return outcome;
-        }
-        anyhow::ensure!(
-            unless_immutable(outcome)?,
-            "{store} is immutable, which needs feature level 4; run `kvorum cluster upgrade --finish`"
-        );
-        Ok(())
+        store.put(&archive::cursors::name(cluster_id, number), &encode(self))
     }
 
     /// Adds new shards, which are archived from their first entry.

@@ -28,6 +28,7 @@ pub(crate) use bases::BaseBackups;
 pub(crate) use cursor::Cursor;
 
 use coordinator::Coordinator;
+use kvorum_cluster::FeatureLevel;
 use kvorum_node::Node;
 use parking_lot::Mutex;
 use progress::Progress;
@@ -49,7 +50,11 @@ async fn coordinate_while_leading(node: &Node, location: &str, bases: &BaseBacku
     let store = StoreWorkers::start(location, &node.config().dir, 1);
     loop {
         sleep(LEADERSHIP_POLL).await;
-        let Some(view) = node.view().filter(|_| node.leads_meta_group()) else { continue };
+        let Some(view) =
+            node.view().filter(|view| view.topology.level.is_served() && node.leads_meta_group())
+        else {
+            continue;
+        };
         let sampler = Sampler::new(node, bases);
         let progress = Mutex::new(Progress::default());
         let coordinator = Coordinator {

@@ -7,8 +7,8 @@ use crate::manifest::Manifest;
 use crate::read::VerifyReport;
 use anyhow::{Context, Result};
 use kvorum_cluster::{
-    ClusterSetting, Create, DEFAULT_REPLICAS, Durability, Feature, FeatureLevel, IMPORT_MODE, Layout,
-    MetaCommand, MetaMachine, Mode, NewServer, Replica, ServerId, Shard, ShardId, SplitMix64, Topology,
+    ClusterSetting, Create, DEFAULT_REPLICAS, Durability, IMPORT_MODE, Layout, MetaCommand, MetaMachine,
+    Mode, NewServer, Replica, ServerId, Shard, ShardId, SplitMix64, Topology,
 };
 use kvorum_keyspace::DATABASES;
 use kvorum_node::CreateCluster;
@@ -47,9 +47,8 @@ pub(super) fn topology(
     let configured = shape.settings.clone().into_iter();
     settings.extend(configured.filter(|(name, value)| ClusterSetting::level_for(name, value) <= level));
     let databases = match mode {
-        Mode::Cluster if level.supports(Feature::UpgradedDefaults) => DATABASES,
+        Mode::Cluster => DATABASES,
         _ if mode == old.mode => report.database_count,
-        Mode::Cluster if level.supports(Feature::PinnedDatabases) => DATABASES,
         _ => usual.databases,
     };
     let inputs = (
@@ -104,9 +103,7 @@ pub(super) fn topology(
     if durability != Durability::None {
         layout.wanted_replicas = replicas;
     }
-    if level.supports(Feature::Lineage) {
-        layout.lineage = old.lineage.continued(&old.cluster_id, old.at_ms);
-    }
+    layout.lineage = old.lineage.continued(&old.cluster_id, old.at_ms);
     Ok(Topology::new(Layout { settings, users: old.users.clone(), ..layout })?)
 }
 

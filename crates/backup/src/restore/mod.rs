@@ -13,13 +13,13 @@ pub(crate) mod successor;
 
 use crate::manifest::{Manifest, ShardFile};
 use crate::read::{Backup, VerifyReport};
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
-    Configure, Durability, FEATURE_LEVEL, Feature, Location, MAX_MEMORY, MAX_MEMORY_POLICY, Mode, ServerId,
+    Configure, Durability, FEATURE_LEVEL, Location, MAX_MEMORY, MAX_MEMORY_POLICY, Mode, ServerId,
     SettingValues, Shard, ShardMachine, Topology,
 };
-use kvorum_keyspace::{DATABASES, Policy};
+use kvorum_keyspace::Policy;
 use kvorum_node::{NewDirectory, NodeConfig};
 use kvorum_raft::Environment;
 use kvorum_raft::disk::{Disk, StdDisk};
@@ -43,8 +43,6 @@ pub struct Shape {
     pub settings: SettingValues,
     /// The source of the new ids; `None` for a random one.
     pub seed: Option<u64>,
-    /// The feature level; `None` for the newest at which the data fits.
-    pub level: Option<u16>,
     /// What the operator accepts.
     pub overrides: Overrides,
 }
@@ -71,8 +69,6 @@ pub struct Restoration<'a> {
     pub topology: Topology,
     /// The source of its ids.
     pub seed: u64,
-    /// Why it does not have the newest level.
-    pub over_limit: Option<OverLimit>,
     /// The settings of the shape that give way to those of the backup.
     pub withheld_settings: SettingValues,
     /// What the operator should know, as sentences.
@@ -91,12 +87,6 @@ impl<'a> Restoration<'a> {
         targets: &'a [NodeConfig],
     ) -> Result<Restoration<'a>> {
         let seed = shape.seed.unwrap_or_else(|| Environment::real().draw());
-        let lowest = report.level.max(OLD_LEVEL);
-        let level = shape.level.unwrap_or(FEATURE_LEVEL);
-        ensure!(
-            (lowest..=FEATURE_LEVEL).contains(&level),
-            "--level must be between {lowest} and {FEATURE_LEVEL} for this backup"
-        );
         let old = &backup.manifest;
         let mut shape = shape.clone();
         let mut withheld_settings = SettingValues::new();
@@ -107,16 +97,9 @@ impl<'a> Restoration<'a> {
                 "The data exceeds the configured maxmemory, so the backup's value of {raised} applies."
             ));
         }
-        let mut topology = layout::topology(old, report, &shape, seed, level)?;
-        let is_recounted = lowest == OLD_LEVEL && level > OLD_LEVEL;
-        let over_limit = check_recount(&topology, report, targets).err().filter(|_| is_recounted);
-        if let Some(why) = over_limit {
-            ensure!(
-                shape.level.is_none(),
-                "{why}. Alternatively, restore with --level {OLD_LEVEL} on all machines"
-            );
-            topology = layout::topology(old, report, &shape, seed, OLD_LEVEL)?;
-        }
+        let topology = layout::topology(old, report, &shape, seed, FEATURE_LEVEL)?;
+        let recounted =
+            if report.level <= OLD_LEVEL { check_recount(&topology, report, targets) } else { Ok(()) };
         let find = |config: &'a NodeConfig| {
             let server = topology.servers.values().find(|server| server.peer_addr() == config.peer_addr());
             server
@@ -131,19 +114,12 @@ impl<'a> Restoration<'a> {
             anyhow::Ok(report.bare_shards[position].clone())
         });
         let functions = functions.transpose()?;
-        let mut restoration = Restoration {
-            backup,
-            functions,
-            targets,
-            topology,
-            seed,
-            over_limit,
-            withheld_settings,
-            warnings,
-        };
+        let mut restoration =
+            Restoration { backup, functions, targets, topology, seed, withheld_settings, warnings };
         restoration.check_databases(report)?;
         restoration.check_rules(report, shape.overrides)?;
-        match restoration.check_max_memory(report).and_then(|()| restoration.check_server_memory(report)) {
+        let fits = recounted.map_err(anyhow::Error::from).and_then(|()| restoration.check_max_memory(report));
+        match fits.and_then(|()| restoration.check_server_memory(report)) {
             Err(why) if shape.overrides.ignore_memory => {
                 restoration.warnings.push(format!("Keys may be evicted or writes rejected: {why}."))
             }
@@ -195,18 +171,13 @@ impl<'a> Restoration<'a> {
 
     fn check_databases(&self, report: &VerifyReport) -> Result<()> {
         let last = report.last_database();
-        if last < self.topology.databases {
-            return Ok(());
-        }
-        let level = Feature::PinnedDatabases.level();
-        let limit = match self.over_limit {
-            _ if last >= DATABASES => format!("{} mode has fewer databases", self.topology.mode),
-            Some(why) => format!("cluster mode has only database 0 below level {level}, at which {why}"),
-            None => format!("cluster mode has only database 0 below level {level}; omit --level"),
-        };
-        bail!(
-            "the backup has keys in database {last}, but {limit}. Alternatively, restore with --mode standalone"
-        )
+        ensure!(
+            last < self.topology.databases,
+            "the backup has keys in database {last}, but {} mode has fewer databases. Alternatively, restore with \
+             --mode standalone",
+            self.topology.mode
+        );
+        Ok(())
     }
 
     /// Cluster mode treats a rule between slots like one whose destination was deleted, so no key has to change.
@@ -277,7 +248,7 @@ impl<'a> Restoration<'a> {
         let fullest = self.fullest_old_server(report);
         for (server, config) in &self.targets {
             let bytes = self.bytes_on(*server, report);
-            let limit = config.data_memory.at(self.topology.level);
+            let limit = config.data_memory;
             // A full server is above its limit by its last writes, and its backup has to fit the same server.
             // Large pipelined writes need the wider margin, which is still within server-memory.
             let margin = if bytes <= fullest && !evicts { limit / 4 } else { limit / 16 };
@@ -384,7 +355,7 @@ fn check_recount(
     report: &VerifyReport,
     targets: &[NodeConfig],
 ) -> Result<(), OverLimit> {
-    let limit_of = |config: &NodeConfig| config.data_memory.at(topology.level);
+    let limit_of = |config: &NodeConfig| config.data_memory;
     let limit = |server| {
         let own = targets.iter().find(|config| config.peer_addr() == topology.servers[&server].peer_addr());
         own.map(limit_of).or_else(|| targets.iter().map(limit_of).min()).unwrap_or(u64::MAX)

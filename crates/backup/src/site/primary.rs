@@ -11,7 +11,7 @@ use crate::archive::decisions::{Decision, ProbeName};
 use crate::archive::follower::read_mark;
 use crate::archive::newest_mark;
 use crate::schedule::now_ms;
-use kvorum_cluster::{Demotion, FEATURE_LEVEL, Feature, FeatureLevel, Topology};
+use kvorum_cluster::{Demotion, FEATURE_LEVEL, FeatureLevel, Topology};
 use kvorum_node::{ControlError, Node, Promotion, SiteState};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -169,7 +169,7 @@ impl Primary {
     pub(super) async fn follow_decisions(&self) {
         let mut last_look: Option<(Instant, Demotion)> = None;
         loop {
-            if let Some(topology) = self.topology().ok().filter(|it| it.level.supports(Feature::Demotion)) {
+            if let Some(topology) = self.topology().ok().filter(|it| it.level.is_served()) {
                 let current = topology.demotion();
                 if self.replacement.lock().as_ref().is_some_and(|known| known.demotion < current) {
                     self.remember(None).await;

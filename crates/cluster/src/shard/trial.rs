@@ -225,7 +225,7 @@ impl Trial<'_> {
     }
 
     /// Runs a command that [runs Lua](Command::runs_lua), a read or a write, or one that needs a
-    /// [precaution](precaution::Precaution::Trial), and adds its effects. After [`Refusal::Halted`], `out` holds no valid
+    /// [precaution](precaution), and adds its effects. After [`Refusal::Halted`], `out` holds no valid
     /// reply, and the trial can only be [cut](Self::cut) before this command and finished.
     pub fn script(
         &mut self,

@@ -372,7 +372,7 @@ impl MetaCommand {
     }
 
     /// The feature level of the servers that know the command. A server below that level stops at its entry.
-    fn feature_level(&self) -> u16 {
+    pub fn feature_level(&self) -> u16 {
         match self {
             MetaCommand::Create(Create { level, .. }) | MetaCommand::RaiseLevel { level, .. } => *level,
             MetaCommand::ChooseLeader { .. }

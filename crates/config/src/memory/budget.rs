@@ -4,7 +4,7 @@
 //! what the rest is for.
 
 use crate::limits::MemoryLimit;
-use kvorum_node::{DataLimit, PoolLimits, SnapshotConfig, WalConfig};
+use kvorum_node::{PoolLimits, SnapshotConfig, WalConfig};
 
 /// Bytes in a mebibyte.
 pub const MIB: u64 = 1 << 20;
@@ -51,7 +51,7 @@ pub struct MemoryBudget {
     /// The resident memory at which the process is killed.
     pub fatal: u64,
     /// The limit for the data of all replicas.
-    pub data: DataLimit,
+    pub data: u64,
 }
 
 impl MemoryBudget {
@@ -59,15 +59,14 @@ impl MemoryBudget {
     pub fn new(setting: Option<MemoryLimit>, kernel: KernelLimits) -> MemoryBudget {
         let fatal = kernel.fatal();
         let Some(bytes) = setting.unwrap_or(MemoryLimit::Percent(75)).bytes(|| kernel.lowest()) else {
-            return MemoryBudget { memory: fatal, fatal, data: u64::MAX.into() };
+            return MemoryBudget { memory: fatal, fatal, data: u64::MAX };
         };
-        // Version 0.2 gave the data this much. Mixed clusters and existing configurations rely on it.
-        let legacy = bytes - (bytes / 4).min(64 * MIB);
-        let (memory, allocated) = match setting {
+        let explicit_data = bytes - (bytes / 4).min(64 * MIB);
+        let (memory, data) = match setting {
             None => (kernel.for_server(), data_in(kernel.for_server())),
-            Some(_) => (memory_for(legacy).min(fatal), legacy.min(data_in(fatal))),
+            Some(_) => (memory_for(explicit_data).min(fatal), explicit_data.min(data_in(fatal))),
         };
-        MemoryBudget { memory, fatal, data: DataLimit { allocated, legacy } }
+        MemoryBudget { memory, fatal, data }
     }
 
     /// Whether `server-memory` allows less data than the kernel's limit would.
@@ -141,7 +140,7 @@ mod tests {
         KernelLimits { machine: 1 << 40, cgroup: mib * MIB, address_space: u64::MAX }
     }
 
-    fn explicit(mib: u64, kernel: KernelLimits) -> DataLimit {
+    fn explicit(mib: u64, kernel: KernelLimits) -> u64 {
         MemoryBudget::new(Some(MemoryLimit::Bytes(mib * MIB)), kernel).data
     }
 
@@ -151,7 +150,7 @@ mod tests {
         let manual = std::fs::read_to_string(manual).unwrap();
         assert!(manual.contains("data limit = 75 % of the server's memory − 32 MiB"));
         for mib in [256, 512, 2048, 8192] {
-            let data = MemoryBudget::new(None, container(mib)).data.allocated;
+            let data = MemoryBudget::new(None, container(mib)).data;
             assert_eq!(data, (mib * 3 / 4 - 32) * MIB);
             assert_eq!(memory_for(data), mib * MIB);
             assert!(manual.contains(&format!("| {mib} MiB | {} MiB |", data / MIB)), "{mib}");
@@ -161,16 +160,14 @@ mod tests {
     }
 
     #[test]
-    fn an_explicit_setting_holds_the_data_of_version_0_2_if_that_is_safe() {
+    fn an_explicit_setting_gives_the_data_all_but_64_mib_if_that_is_safe() {
         for (setting, data) in [(96, 72), (128, 96), (400, 336), (8192, 8128)] {
-            assert_eq!(explicit(setting, container(1 << 16)), DataLimit::from(data * MIB));
+            assert_eq!(explicit(setting, container(1 << 16)), data * MIB);
             assert_eq!(setting_for(data * MIB), setting * MIB);
         }
         for setting in [480, 512, 4096] {
-            let limit = DataLimit { allocated: 352 * MIB, legacy: (setting - 64) * MIB };
-            assert_eq!(explicit(setting, container(512)), limit);
+            assert_eq!(explicit(setting, container(512)), 352 * MIB);
         }
-        assert_eq!(MemoryBudget::new(None, container(512)).data.legacy.div_ceil(MIB), 320);
-        assert_eq!(explicit(0, container(512)), DataLimit::from(u64::MAX));
+        assert_eq!(explicit(0, container(512)), u64::MAX);
     }
 }

@@ -74,7 +74,7 @@ impl ServerSetting {
         self.field.replace('_', "-")
     }
 
-    /// The setting's name in earlier releases, which remains valid in every source and in CONFIG GET.
+    /// The name that the chart and the Compose files of Kvorum 0.4 use. Until 0.6, it is valid in every source and in CONFIG GET.
     pub fn former_name(&self) -> Option<&'static str> {
         match self.field {
             "endpoint_port" => Some("leader-port"),
@@ -374,10 +374,6 @@ settings! {
         /// Threads for clients and replication; 0 means one per two CPUs. A shard uses one thread, so using
         /// many CPUs requires several shards [default: 0]
         threads: u16 = 0, 0..=1024;
-        /// Has no effect; see `threads` [default: 0]
-        client_threads: u16 = 0, 0..=1024;
-        /// Has no effect; see `threads` [default: 0]
-        raft_threads: u16 = 0, 0..=1024;
         /// Log format: `human` or `json` [default: human]
         log_format: LogFormat = LogFormat::Human;
         /// File whose first line is the password, instead of `requirepass`. In a TOML file, it is relative to
@@ -593,12 +589,6 @@ impl Config {
     /// Port at which clients of Redis Sentinel reach this server, if it is not the port that the server listens on.
     pub fn announced_sentinel_port(&self) -> Option<u16> {
         (self.sentinel_announce_port > 0).then_some(self.sentinel_announce_port)
-    }
-
-    /// The settings of an earlier version that are set, and have no effect.
-    pub fn without_effect(&self) -> impl Iterator<Item = &'static str> {
-        let retired = [("client-threads", self.client_threads), ("raft-threads", self.raft_threads)];
-        retired.into_iter().filter(|(_, threads)| *threads > 0).map(|(name, _)| name)
     }
 
     /// The address on which the peer port listens.

@@ -16,6 +16,9 @@ const ALIASES: [(&str, &str); 5] = [
     ("cluster-announce-port", "announce-port"),
 ];
 
+/// Settings of earlier releases. Every source rejects them, even the environment, where other unknown names only warn.
+pub(crate) const REMOVED: [&str; 2] = ["client-threads", "raft-threads"];
+
 /// A setting of a server, or of the whole cluster.
 #[derive(Clone, Copy)]
 pub(crate) enum Setting {
@@ -116,6 +119,9 @@ impl Setting {
 /// Why a name is refused that is no setting.
 pub(crate) fn unknown(name: &str) -> String {
     let advice = match Setting::similar_to(name) {
+        _ if REMOVED.contains(&normal(name).as_str()) => {
+            "remove it; `threads` sets the number of threads".to_owned()
+        }
         Some(similar) => format!("did you mean `{}`?", similar.name()),
         None if ["mode", "shards", "replicas", "durability"].contains(&normal(name).as_str()) => {
             "it is chosen when the cluster is created; see the `bootstrap` settings".to_owned()

@@ -1,7 +1,7 @@
 //! Settings in the environment: `KVORUM_BASE_PORT` for `base-port`.
 
 use super::{Directive, Env, Place};
-use crate::settings::name::Setting;
+use crate::settings::name::{REMOVED, Setting};
 
 /// Variables that the program reads, and that are no settings.
 const OTHER_VARIABLES: [&str; 8] =
@@ -20,13 +20,13 @@ const EMPTIED: [&str; 7] = [
 ];
 
 pub(super) fn read(env: Env<'_>) -> Vec<Directive> {
-    let directive = |(name, _): (String, Setting)| {
+    let directive = |name: String| {
         let variable = variable_of(&name);
         let value = env(&variable).filter(|value| !is_of_kubernetes(&variable, value))?;
         let counts = !value.is_empty() || EMPTIED.contains(&name.as_str());
         counts.then(|| Directive { name, value: value.into_bytes(), place: Place::Variable(variable) })
     };
-    Setting::all_names().filter_map(directive).collect()
+    names().filter_map(directive).collect()
 }
 
 /// A warning if this variable has Kvorum's prefix, and no meaning.
@@ -35,13 +35,18 @@ pub fn unknown_variable(name: &str, value: &str) -> Option<String> {
     let suffix = name.strip_prefix("KVORUM_")?;
     let is_known = OTHER_VARIABLES.contains(&suffix)
         || super::proxy::is_variable(name)
-        || Setting::all_names().any(|(known, _)| variable_of(&known) == name);
+        || names().any(|known| variable_of(&known) == name);
     if is_known || value.is_empty() || is_of_kubernetes(name, value) {
         return None;
     }
     let meant = Setting::named(suffix).or_else(|| Setting::similar_to(suffix));
     let advice = meant.map(|setting| format!("; did you mean {}?", variable_of(&setting.name())));
     Some(format!("{name}: unknown variable, ignored{}", advice.unwrap_or_default()))
+}
+
+/// The settings whose variables are read.
+fn names() -> impl Iterator<Item = String> {
+    Setting::all_names().map(|(name, _)| name).chain(REMOVED.map(str::to_owned))
 }
 
 fn variable_of(name: &str) -> String {

@@ -22,9 +22,8 @@ pub(super) enum Format {
 
 impl Format {
     /// Only a name that ends with `.toml` decides. Otherwise the first setting does: in TOML, it has a `=`.
-    pub(super) fn of(path: &Path, text: &[u8]) -> Format {
-        let text = String::from_utf8_lossy(text);
-        let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    pub(super) fn of(path: &Path, text: &str) -> Format {
+        let mut lines = text.lines().map(str::trim);
         let is_redis = match lines.find(|line| !line.is_empty() && !line.starts_with('#')) {
             _ if path.extension().is_some_and(|end| end == "toml") => false,
             Some(line) => {
@@ -39,7 +38,7 @@ impl Format {
 }
 
 pub(super) fn read(path: &Path) -> Result<(Format, Vec<Directive>), ConfigError> {
-    let text = bytes_of(path).map_err(ConfigError)?;
+    let text = text_of(path).map_err(ConfigError)?;
     Ok(match Format::of(path, &text) {
         Format::Toml => (Format::Toml, toml::parse(path, &text)?),
         Format::Redis => (Format::Redis, redis_conf::parse(path, &text)?),
@@ -62,7 +61,7 @@ pub(super) fn with_includes(mut pending: Vec<Directive>) -> Result<Vec<Directive
                     format!("more than {INCLUDED_FILES} files are included; does a file include itself?");
                 return Err(directive.refused(why));
             }
-            let text = bytes_of(path).map_err(|why| directive.refused(why))?;
+            let text = text_of(path).map_err(|why| directive.refused(why))?;
             pending.extend(redis_conf::parse(path, &text)?.into_iter().rev());
         }
     }
@@ -90,32 +89,15 @@ fn included(directive: &Directive) -> Vec<PathBuf> {
     paths
 }
 
-/// The content of a file, without a byte order mark.
-fn bytes_of(path: &Path) -> Result<Vec<u8>, String> {
-    let mut text = Vec::new();
+/// The text of a file. The error names it.
+pub(super) fn text_of(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
     let read =
-        std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES as u64 + 1).read_to_end(&mut text));
-    let why = match read {
-        Err(error) => error.to_string(),
-        Ok(bytes) if bytes > FILE_BYTES => format!("file exceeds {FILE_BYTES} bytes"),
-        Ok(_) if text.contains(&0) => "the file is UTF-16 or binary; save it as UTF-8".to_owned(),
-        Ok(_) if text.contains(&b'\r') && !text.contains(&b'\n') => {
-            "the file has CR line endings; save it with LF".to_owned()
-        }
-        Ok(_) => return Ok(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).to_vec()),
+        std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES as u64 + 1).read_to_end(&mut bytes));
+    let text = match read {
+        Err(error) => Err(error.to_string()),
+        Ok(len) if len > FILE_BYTES => Err(format!("file exceeds {FILE_BYTES} bytes")),
+        Ok(_) => kvorum_tls::text::decode(&bytes).map_err(|error| error.to_string()),
     };
-    Err(format!("{}: {why}", path.display()))
-}
-
-/// Names the trace that a web page or a word processor has left in a line that cannot be read.
-pub(super) fn trace_of_copying(line: &str) -> Option<&'static str> {
-    if line.trim_start().starts_with("```") {
-        Some("unexpected Markdown code fence; remove the line")
-    } else if line.contains(['“', '”', '„', '‘', '’']) {
-        Some("the line has typographic quotes; use \"")
-    } else if line.contains(super::ambiguity::is_invisible) {
-        Some("the line has a no-break space or another invisible character; retype it")
-    } else {
-        None
-    }
+    text.map_err(|why| format!("{}: {why}", path.display()))
 }

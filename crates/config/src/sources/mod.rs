@@ -2,7 +2,6 @@
 //!
 //! Each source yields [`Directive`]s, which are text, and one parser reads their values. Errors name the setting, and the place where it was set.
 
-mod ambiguity;
 mod directives;
 mod environment;
 mod files;
@@ -17,7 +16,6 @@ pub(crate) mod rewrite;
 mod tests;
 mod toml;
 
-pub use ambiguity::Ambiguity;
 pub use environment::unknown_variable;
 
 pub use flags::Source;
@@ -113,13 +111,8 @@ impl Config {
             given.insert(setting.name(), directive);
         }
         for directive in LITERAL_SETTINGS.iter().filter_map(|name| given.get(*name)) {
-            if let Some(ambiguity) = Ambiguity::of(&directive.value) {
-                config.warnings.push(format!(
-                    "{}: {}: {}",
-                    directive.place,
-                    directive.name,
-                    ambiguity.warning()
-                ));
+            if let Some(warning) = whitespace_warning(&directive.value) {
+                config.warnings.push(format!("{}: {}: {warning}", directive.place, directive.name));
             }
         }
         paths::resolve(&mut config, &given, env)?;
@@ -177,6 +170,15 @@ impl Config {
         config.peer_bind.0 = config.peer_bind.0.or_else(|| Some(protection::default_peer_bind(&config)));
         Ok((config, redis_data))
     }
+}
+
+/// A warning about a value that is used byte for byte, if it begins or ends with whitespace. It does not quote the
+/// value, which may be a password.
+#[must_use]
+pub fn whitespace_warning(value: &[u8]) -> Option<&'static str> {
+    let text = String::from_utf8_lossy(value);
+    (text.trim() != text)
+        .then_some("the value has leading or trailing whitespace, and is used exactly as written")
 }
 
 impl Directive {

@@ -1,6 +1,6 @@
 //! Reads the password from `requirepass-file`.
 
-use super::Ambiguity;
+use super::whitespace_warning;
 use crate::error::ConfigError;
 use crate::settings::Config;
 use crate::values::Password;
@@ -22,18 +22,17 @@ impl Config {
             return Ok(());
         }
         let content = read_start(path).map_err(|error| refuse(error.to_string()))?;
-        let mut lines = content.split(|byte| *byte == b'\n');
-        let line = lines.next().unwrap_or_default();
-        let line = line.strip_suffix(b"\r").unwrap_or(line);
-        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+        let content = text::decode(&content).map_err(|error| refuse(error.to_string()))?;
+        let mut lines = content.lines();
+        let line = lines.next().unwrap_or_default().as_bytes();
         if !(1..=PASSWORD_BYTES).contains(&line.len()) {
             return Err(refuse(format!("the first line must be 1 to {PASSWORD_BYTES} bytes long")));
         }
         if !self.requirepass.is_empty() && self.requirepass.reveal() != line {
             return Err(refuse("requirepass is set to a different password".to_owned()));
         }
-        if let Some(ambiguity) = Ambiguity::of(line) {
-            self.warnings.push(format!("requirepass-file: {path}: {}", ambiguity.warning()));
+        if let Some(warning) = whitespace_warning(line) {
+            self.warnings.push(format!("requirepass-file: {path}: {warning}"));
         }
         if lines.any(|line| !line.trim_ascii().is_empty()) {
             self.warnings.push(format!(
@@ -45,7 +44,7 @@ impl Config {
     }
 }
 
-/// The first line of the file and some of the following text. Valid UTF-16 is converted to UTF-8.
+/// The first line of the file and some of the following text.
 fn read_start(path: &str) -> io::Result<Vec<u8>> {
     const LIMIT: usize = 4 * PASSWORD_BYTES;
     let mut file = BufReader::with_capacity(LIMIT, std::fs::File::open(path)?.take(LIMIT as u64));
@@ -53,8 +52,5 @@ fn read_start(path: &str) -> io::Result<Vec<u8>> {
     // The file may be a pipe that stays open.
     file.read_until(b'\n', &mut content)?;
     content.extend(file.buffer());
-    if text::is_utf16(&content) {
-        content = text::normalize(&content).unwrap_or(content);
-    }
     Ok(content)
 }

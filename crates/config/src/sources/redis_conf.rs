@@ -1,26 +1,23 @@
 //! The syntax of a redis.conf: a name and its words in each line, with Redis's rules for quotes.
 
 use super::directives::was_ignored;
-use super::files::{Format, trace_of_copying};
+use super::files::Format;
 use super::{ConfigError, Directive, Place};
 use crate::settings::name::{Setting, normal};
 use kvorum_resp::split_words;
 use std::path::Path;
 
-pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Vec<Directive>, ConfigError> {
+pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<Directive>, ConfigError> {
     let mut found = Vec::new();
-    for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
+    for (number, line) in (1..).zip(text.lines()) {
         let refuse = |why: &str| ConfigError(format!("{}:{number}: {why}", path.display()));
-        let line = line.trim_ascii();
+        let line = line.as_bytes().trim_ascii();
         if line.starts_with(b"#") {
             continue;
         }
         let words = words_of(line).map_err(refuse)?;
         let Some((name, words)) = words.split_first() else { continue };
         let name = normal(&String::from_utf8_lossy(name));
-        if let Some(trace) = trace_of_copying(&name) {
-            return Err(refuse(trace));
-        }
         if name.contains('=') || words.len() > 1 && words[0] == b"=" {
             return Err(refuse(
                 "this line is TOML, but the file is a redis.conf, which has no `=` after a name",

@@ -3,6 +3,7 @@
 
 use super::Place;
 use super::files::{self, Format};
+use crate::error::ConfigError;
 use crate::settings::cluster::show_cluster_value;
 use crate::settings::name::Setting;
 use crate::settings::{Config, ROWS, Settings};
@@ -83,8 +84,8 @@ impl Settings {
 /// # Errors
 /// When the file cannot be read, parsed or replaced, or an included file defines users.
 pub fn rewrite_users(path: &Path, users: &[u8]) -> Result<bool, RewriteError> {
-    let text = fs::read_to_string(path)?;
-    if Format::of(path, text.as_bytes()) == Format::Toml {
+    let text = files::text_of(path).map_err(ConfigError)?;
+    if Format::of(path, &text) == Format::Toml {
         return Ok(false);
     }
     let mut numbers = Vec::new();
@@ -147,7 +148,7 @@ fn rewritten(text: &str, lines: Vec<Line>) -> Result<String, RewriteError> {
 
 /// The same for a redis.conf. A setting keeps the last of its lines.
 fn rewritten_redis_conf(text: &str, lines: Vec<Line>) -> String {
-    let mut rows: Vec<String> = text.trim_start_matches('\u{feff}').lines().map(str::to_owned).collect();
+    let mut rows: Vec<String> = text.lines().map(str::to_owned).collect();
     for Line { name, value, is_default } in lines {
         let value = match value {
             Value::Boolean(flag) => if *flag.value() { "yes" } else { "no" }.to_owned(),
@@ -187,8 +188,8 @@ fn means(key: &str, name: &str) -> bool {
 
 /// Rewrites the file as a whole or not at all.
 fn rewrite(path: &Path, lines: Vec<Line>) -> Result<(), RewriteError> {
-    let text = fs::read_to_string(path)?;
-    let text = match Format::of(path, text.as_bytes()) {
+    let text = files::text_of(path).map_err(ConfigError)?;
+    let text = match Format::of(path, &text) {
         Format::Toml => rewritten(&text, lines)?,
         Format::Redis => rewritten_redis_conf(&text, lines),
     };

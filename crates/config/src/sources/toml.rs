@@ -1,6 +1,6 @@
 //! The settings of a TOML file, as text.
 
-use super::files::{Format, trace_of_copying};
+use super::files::Format;
 use super::{ConfigError, Directive, Place, directives};
 use crate::settings::name::{Setting, normal, unknown};
 use crate::values::spelling::Form;
@@ -8,14 +8,11 @@ use std::ops::Range;
 use std::path::Path;
 use toml_edit::{Document, Item, Value};
 
-pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<Vec<Directive>, ConfigError> {
+pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<Directive>, ConfigError> {
     let line_at = |span: Option<Range<usize>>| {
-        1 + bytes.iter().take(span.map_or(0, |span| span.start)).filter(|byte| **byte == b'\n').count()
+        1 + text.bytes().take(span.map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count()
     };
     let refuse = |line: usize, why: &str| ConfigError(format!("{}:{line}: {why}", path.display()));
-    let text = std::str::from_utf8(bytes).map_err(|error| {
-        refuse(line_at(Some(error.valid_up_to()..0)), "the line is not UTF-8; save the file as UTF-8")
-    })?;
     let document = Document::parse(text).map_err(|error| {
         let line = line_at(error.span());
         refuse(line, &cause(text.lines().nth(line - 1).unwrap_or_default(), error.message()))
@@ -86,14 +83,13 @@ fn cause(line: &str, message: &str) -> String {
     let message = message.replace('\n', "; ");
     let (key, value) =
         line.split_once('=').map_or((line.trim(), None), |(key, value)| (key.trim(), Some(value.trim())));
-    match (trace_of_copying(line), value) {
-        (Some(trace), _) => trace.to_owned(),
+    match value {
         _ if message.contains("duplicate") => format!("{key}: duplicate setting"),
         _ if key.starts_with([';', '/']) => "a comment begins with # in TOML".to_owned(),
-        (_, None) if key.starts_with(char::is_alphabetic) => {
+        None if key.starts_with(char::is_alphabetic) => {
             "expected `name = value` in TOML; the name of a redis.conf must not end with .toml".to_owned()
         }
-        (_, Some(value)) if Setting::named(key).is_some() => match value.chars().next() {
+        Some(value) if Setting::named(key).is_some() => match value.chars().next() {
             None | Some('#') => format!("{key}: the value is missing"),
             Some('"') if value.contains('\\') => {
                 format!("{key}: {message}; a string with \\ needs single quotes in TOML")

@@ -54,9 +54,8 @@ impl LogLevel {
             _ => {
                 let parts =
                     parts(&self.0).map(|part| level(part).map_or(part.to_owned(), |level| level.to_string()));
-                let aliases = self::parts(&self.0).flat_map(super::log_targets::aliases);
                 let base = self.base().is_none().then(|| "warn".to_owned());
-                base.into_iter().chain(aliases).chain(parts).collect::<Vec<_>>().join(",")
+                base.into_iter().chain(parts).collect::<Vec<_>>().join(",")
             }
         };
         if directives.contains("openraft") { directives } else { format!("openraft=off,{directives}") }

@@ -7,7 +7,6 @@ mod internal_clients;
 mod key_browser;
 pub(crate) mod live;
 mod log_level;
-mod log_targets;
 pub(crate) mod password;
 mod slot_metrics;
 pub(crate) mod spelling;

@@ -6,7 +6,7 @@ use crate::replies::Outcome;
 use crate::routes::Routes;
 use crate::stats::increment;
 use crate::wire::{Request, Tag};
-use kvorum_cluster::{Feature, FeatureLevel, Mode};
+use kvorum_cluster::Mode;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -109,9 +109,8 @@ impl ShardLink {
             flight.number = Some(self.counter);
             self.sent_writes += usize::from(flight.kind == Kind::Write);
             let session = self.key.map_or(0, |key| key.id);
-            let mut request = flight.request(Tag { lane, number: self.counter }, session);
-            if let Request::Batch(batch) = &mut request {
-                batch.is_standalone &= routes.level.supports(Feature::Conversion);
+            let request = flight.request(Tag { lane, number: self.counter }, session);
+            if let Request::Batch(_) = request {
                 increment(&self.stats.batches);
             }
             request.encode(&mut self.out);

@@ -23,7 +23,7 @@ use crate::transport::{PushListener, Transport};
 use crate::view::Views;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kvorum_cluster::{Feature, FeatureLevel, PartId, PartName, ShardId, needs_upgrade};
+use kvorum_cluster::{PartId, PartName, ShardId};
 use kvorum_keyspace::{Args, argv};
 use state::Shared;
 use std::sync::Arc;
@@ -196,9 +196,6 @@ impl Router {
         let Some(routes) = state.routes.clone() else {
             return PendingBatch::ready(batch, Outcome::Unavailable);
         };
-        if !routes.level.supports(Feature::Sessions) {
-            return PendingBatch::ready(batch, Outcome::Refused(needs_upgrade(Feature::Sessions.level())));
-        }
         if state.could_overtake(shard, &batch) {
             return PendingBatch::ready(batch, Outcome::Unavailable);
         }

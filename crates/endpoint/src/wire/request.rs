@@ -74,7 +74,7 @@ pub struct BatchRequest<'a> {
     pub session: u64,
     /// The slots that one command may use. It decides the kind of the message.
     pub scope: Scope,
-    /// With [`Scope::Slot`]: it runs only in standalone mode. Leaders below level 4 cannot decode it.
+    /// With [`Scope::Slot`]: it runs only in standalone mode.
     pub is_standalone: bool,
     /// Set if it is prepared, and runs only when it is decided.
     pub part: Option<PartOptions>,

@@ -134,9 +134,9 @@ fn transmit(sent: &[Response], piece: usize, limits: (usize, usize)) -> Vec<Resp
     frames.iter().map(|frame| Response::decode(frame).unwrap()).collect()
 }
 
-/// What the proxy and the server of a release sent each other: see `tests/released/recorders/link.py`.
-fn released(commit: &str, direction: &str) -> (Vec<u8>, Vec<Frame>) {
-    let bytes = std::fs::read(format!("../../tests/released/{commit}-link/{direction}")).unwrap();
+/// What the proxy and the server of 0.4.0 sent each other: see `tests/released/recorders/link.py`.
+fn released(direction: &str) -> (Vec<u8>, Vec<Frame>) {
+    let bytes = std::fs::read(format!("../../tests/released/ffd3d35-link/{direction}")).unwrap();
     let frames = frames(&bytes, 1000, AMPLE).unwrap();
     (bytes, frames)
 }
@@ -152,13 +152,8 @@ fn kinds(frames: &[Frame]) -> Vec<u8> {
 
 #[test]
 fn released_requests_keep_their_bytes_and_meaning() {
-    check_released_requests("9df63f1", &[1, 2, 3, 4, 5, 6, 7]);
-    check_released_requests("ffd3d35", &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
-}
-
-fn check_released_requests(commit: &str, recorded_kinds: &[u8]) {
-    let (bytes, frames) = released(commit, "requests");
-    assert_eq!(kinds(&frames), recorded_kinds);
+    let (bytes, frames) = released("requests");
+    assert_eq!(kinds(&frames), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
     let requests: Vec<_> = frames.iter().map(|frame| Request::decode(frame).unwrap()).collect();
     assert!(encoded_in_order(&requests, Request::encode) == bytes);
     // Each client is named after the one option that it has set.
@@ -178,13 +173,8 @@ fn check_released_requests(commit: &str, recorded_kinds: &[u8]) {
 
 #[test]
 fn released_responses_keep_their_bytes_and_meaning() {
-    check_released_responses("9df63f1", &[1, 2, 4, 6, 7, 8]);
-    check_released_responses("ffd3d35", &[1, 2, 4, 6, 7, 8]);
-}
-
-fn check_released_responses(commit: &str, recorded_kinds: &[u8]) {
-    let (bytes, frames) = released(commit, "responses");
-    assert_eq!(kinds(&frames), recorded_kinds);
+    let (bytes, frames) = released("responses");
+    assert_eq!(kinds(&frames), [1, 2, 4, 6, 7, 8]);
     let responses: Vec<_> = frames.iter().map(|frame| Response::decode(frame).unwrap()).collect();
     assert!(encoded_in_order(&responses, Response::encode) == bytes);
     let has = |is_wanted: fn(&Replies) -> bool| {

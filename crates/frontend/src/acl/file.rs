@@ -4,7 +4,8 @@
 
 use super::{Catalog, DEFAULT, Hash, User, UserMap};
 use kvorum_cluster::USERS_BYTES;
-use kvorum_config::{Ambiguity, Password, UserLine};
+use kvorum_config::{Password, UserLine, whitespace_warning};
+use kvorum_tls::text::TextError;
 use std::io::Read;
 use std::sync::Arc;
 
@@ -55,7 +56,13 @@ impl AclFile {
         if read.map_err(|error| format!("{path}: {error}"))? > FILE_BYTES {
             return Err(format!("{path}: file exceeds {FILE_BYTES} bytes"));
         }
-        let text = kvorum_tls::text::normalize(&text).map_err(|error| format!("{path}: {error}"))?;
+        // ACL SAVE writes names and patterns with any bytes, but no password in clear text.
+        let is_saved = text.starts_with(b"user ") && !text.windows(2).any(|pair| pair == b" >");
+        match kvorum_tls::text::decode(&text) {
+            Ok(decoded) => text = decoded.into_bytes(),
+            Err(TextError::Encoding) if is_saved => {}
+            Err(error) => return Err(format!("{path}: {error}")),
+        }
         let mut lines = Vec::new();
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
             let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
@@ -83,14 +90,11 @@ impl AclFile {
                     .map_err(|error| describe_error(error.text(), rules)),
                 _ => Err("should start with user keyword followed by the username".to_owned()),
             };
-            let ambiguous = first_ambiguity(&words);
-            let user = user.map_err(|why| match ambiguous {
-                Some((number, what)) => format!("{place}: {why}; word {number} includes {what}"),
-                None => format!("{place}: {why}"),
-            })?;
-            warnings.extend(
-                ambiguous.map(|(number, what)| format!("{place}: word {number}: {}", what.warning())),
-            );
+            let user = user.map_err(|why| format!("{place}: {why}"))?;
+            let passwords = words.iter().filter_map(|word| word.strip_prefix(b">"));
+            for warning in passwords.filter_map(whitespace_warning) {
+                warnings.push(format!("{place}: password: {warning}"));
+            }
             users.insert(user.name.clone(), Arc::new(user));
         }
         Ok(AclFile { warnings, ..AclFile::new(users) })
@@ -127,14 +131,6 @@ impl AclFile {
     pub(crate) fn text(&self) -> Vec<u8> {
         self.users.values().flat_map(|user| [user.line(), b"\n".to_vec()].concat()).collect()
     }
-}
-
-/// The number of the first ambiguous name, password or pattern, counted from 1.
-fn first_ambiguity(words: &[&[u8]]) -> Option<(usize, Ambiguity)> {
-    (1..).zip(words).find_map(|(number, word)| {
-        let ([b'>' | b'~' | b'&', value @ ..] | value) = *word;
-        Some((number, Ambiguity::of(value)?))
-    })
 }
 
 /// The reason in an error of ACL SETUSER, with its rule. A rule that may be a password is given by its position.

@@ -148,24 +148,6 @@ fn rules_keep_the_names_of_absent_commands_and_categories() {
 }
 
 #[test]
-fn only_denials_of_absent_names_wait_for_the_upgrade() {
-    for (rules, waits) in [
-        ("+@json +vadd -psync -get ~-vadd", false),
-        ("-vadd", true),
-        ("(+@all -@json)", true),
-        ("-@search", true),
-        ("-bf.add", true),
-        ("+json.get -ts.add -@timeseries", false),
-    ] {
-        assert_eq!(
-            user(rules).stored().rules.iter().any(|rule| absent::has_new_denial(rule)),
-            waits,
-            "{rules}"
-        );
-    }
-}
-
-#[test]
 fn module_commands_need_their_category_and_all_their_keys() {
     for (category, line, key) in [
         ("json", "JSON.MGET a b $", 2),

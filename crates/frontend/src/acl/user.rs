@@ -2,7 +2,7 @@
 
 use super::Catalog;
 use super::selector::{Denial, SYNTAX, Selector, UNKNOWN_NAME, has_blank};
-use kvorum_cluster::{Feature, FeatureLevel, StoredUser};
+use kvorum_cluster::StoredUser;
 use kvorum_keyspace::{Args, Command, Error, Readable, Sink};
 use std::hint::black_box;
 use std::rc::Rc;
@@ -309,9 +309,8 @@ impl User {
 
     /// The user with the default flag that Redis 8.6 shows. It is not stored, because that would change the
     /// digest of an unchanged ACL file.
-    pub(crate) fn shown(&self, level: u16) -> User {
-        let default = level.supports(Feature::Redis86).then_some("sanitize-payload");
-        User { sanitize: self.sanitize.or(default), ..self.clone() }
+    pub(crate) fn shown(&self) -> User {
+        User { sanitize: self.sanitize.or(Some("sanitize-payload")), ..self.clone() }
     }
 
     /// Its line in ACL LIST and in a file.

@@ -49,7 +49,7 @@ impl Client {
 
     /// Whether it is an application on a data port, and no endpoint, proxy or server.
     pub(crate) fn is_plain_data_client(&self) -> bool {
-        !self.is_endpoint && !self.is_internal.is_on() && !self.is_old_proxy.is_on()
+        !self.is_endpoint && !self.is_internal.is_on()
     }
 
     /// The address that MONITOR shows for the current command.

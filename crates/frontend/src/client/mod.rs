@@ -62,8 +62,6 @@ pub(crate) struct Client {
     pub(crate) awaits_admission: Flag,
     /// It is a connection from a proxy.
     pub(crate) is_internal: Flag,
-    /// That proxy cannot follow a conversion to cluster mode.
-    pub(crate) is_old_proxy: Flag,
     /// It is the link of a proxy that sends no heartbeats. At level 5, that proxy has version 0.4.
     pub(crate) lacks_heartbeats: Flag,
     /// Set if it carries the subscriptions of a proxy's clients.
@@ -91,9 +89,7 @@ pub(crate) struct Client {
     pub(crate) no_evict: Flag,
     /// It sent MONITOR.
     pub(crate) monitors: Flag,
-    /// It came through a leader port, and is disconnected when this replica no longer leads.
-    pub(crate) needs_leader: Flag,
-    /// That port is on another machine.
+    /// Its address is that of a proxy or a server, so its user may be on another machine.
     pub(crate) is_remote: Flag,
     /// It sent KVORUM LINK.
     pub(crate) is_link: Flag,
@@ -239,7 +235,6 @@ impl Clients {
             is_endpoint: self.is_endpoint,
             awaits_admission: Flag::default(),
             is_internal: Flag::default(),
-            is_old_proxy: Flag::default(),
             lacks_heartbeats: Flag::default(),
             feed: FeedSlot::default(),
             acts_for: AtomicU64::new(0),
@@ -254,7 +249,6 @@ impl Clients {
             no_touch: Flag::default(),
             no_evict: Flag::default(),
             monitors: Flag::default(),
-            needs_leader: Flag::default(),
             is_remote: Flag::default(),
             is_link: Flag::default(),
             uses_base_port: Flag::default(),

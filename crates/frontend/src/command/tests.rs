@@ -137,7 +137,7 @@ fn each_command_of_others_exists_or_has_a_reason() {
 #[test]
 fn no_code_compares_the_name_of_a_command() {
     // Tables that find a function or a counter by a name, and the frozen costs of scripts.
-    let allowed = ["sentinel/session.rs", "monitoring/src/metrics.rs", "script/level_1.rs"];
+    let allowed = ["sentinel/session.rs", "monitoring/src/metrics.rs", "replay/script.rs"];
     let mut pending: Vec<_> =
         ["keyspace", "cluster", "node", "resp", "config", "frontend", "monitoring", "server"]
             .map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"))

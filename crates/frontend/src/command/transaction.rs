@@ -13,7 +13,6 @@ use crate::port::upstream::RunContext;
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{PortStats, Tally, clock, count_error};
 use futures::FutureExt;
-use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{ArgVec, Command, Error, Flags, Run, Sink, other_database};
 use kvorum_resp::{Protocol, RespSink};
@@ -103,7 +102,7 @@ fn exec(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let mut transaction = Transaction::default();
     watched.iter().for_each(|watched| transaction.watch(watched));
     let needs_data = !watched.is_empty() || multi.uses_data();
-    let mut protocol = session.client.protocol();
+    let protocol = session.client.protocol();
     session.replies_are_logged = session.role.logs_replies_of(&multi);
     session.run_context = if needs_data { RunContext::BesideData } else { RunContext::Transaction };
     // The executor knows only the user at the end of the transaction, and would blame it for all commands.
@@ -154,14 +153,8 @@ fn exec(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
             return DONE;
         }
         if sink.protocol() != protocol_before {
-            if context.level().supports(Feature::Redis86) {
-                parts.push(Part::Hello(sink));
-                continue;
-            }
-            // The shard uses one protocol throughout. The null of an aborted transaction needs the old one.
-            if watched.is_empty() {
-                protocol = sink.protocol();
-            }
+            parts.push(Part::Hello(sink));
+            continue;
         }
         parts.push(Part::Reply(sink, pending));
     }

@@ -39,7 +39,7 @@ pub enum Entrance {
     ProxyLink,
     /// Reads from this server's endpoint that can be answered at once, without the link.
     LocalRead,
-    /// By the `Forward` RPC: a follower's SCRIPT LOAD, part of a label query, or below level 3 from a former leader.
+    /// By the `Forward` RPC: a follower's SCRIPT LOAD, or part of a label query.
     Forward,
 }
 

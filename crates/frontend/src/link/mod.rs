@@ -25,7 +25,6 @@ use kvorum_cluster::PartId;
 use kvorum_endpoint::LinkStream;
 use kvorum_endpoint::wire::Tag;
 use kvorum_node::{Node, Shard};
-pub(crate) use node::PEER_KEEPALIVE;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};

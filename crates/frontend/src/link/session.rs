@@ -122,9 +122,7 @@ impl LinkSession {
                     self.current = Some((Arc::new(session), closed));
                 }
                 // A shard follows the cluster's level after a moment.
-                Err(SessionError::NotLeader | SessionError::NeedsUpgrade(_)) => {
-                    Response::NotOpened(None).encode(out)
-                }
+                Err(SessionError::NotLeader) => Response::NotOpened(None).encode(out),
                 Err(error) => Response::NotOpened(Some(error.to_string())).encode(out),
             }
         }

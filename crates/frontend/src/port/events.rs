@@ -95,7 +95,7 @@ impl ServerContext {
     }
 
     fn holds_changes(&self) -> bool {
-        self.settings.notify_keyspace_events.get().0 != 0 && self.channels.resends.is_on()
+        self.settings.notify_keyspace_events.get().0 != 0
     }
 
     /// Sends the notifications that the former leader of a shard may not have delivered.
@@ -117,9 +117,7 @@ impl ServerContext {
 
     fn send_notifications(&self, effect: &Effect, id: Option<MessageId>) {
         for_each_notification(&self.settings, effect, |number, publication| {
-            // Unless a new leader resends them, the late notifications of the former one are no duplicates.
-            let is_ordered = self.channels.resends.is_on();
-            let id = id.map(|id| MessageId { sequence: id.sequence + number, is_ordered, ..id });
+            let id = id.map(|id| MessageId { sequence: id.sequence + number, is_ordered: true, ..id });
             self.send_event(&EndpointEvent::Notification(Publication { id, ..publication }));
         });
     }

@@ -45,7 +45,7 @@ use crate::stats::PortStats;
 use crate::stats::costs::PortCosts;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, LatencyMonitor};
 use crate::stats::slowlog::{SlowCommand, SlowLog};
-use kvorum_cluster::{Feature, FeatureLevel, Mode, ShownRole};
+use kvorum_cluster::{Mode, ShownRole};
 use kvorum_config::{OutputLimit, Settings};
 use kvorum_endpoint::Router;
 use kvorum_keyspace::{Effect, Flags, slot_of};
@@ -63,10 +63,8 @@ pub(crate) const IMPORTER_NAME: &[u8] = b"kvorum-import";
 /// Length of the kernel's queue of connections to accept, so that a burst of them is not refused.
 pub(crate) const BACKLOG: u32 = 4096;
 
-/// The Redis version whose commands and replies a cluster has at this feature level.
-pub fn redis_version(level: u16) -> &'static str {
-    if level.supports(Feature::Redis86) { "8.6.0" } else { "7.4.0" }
-}
+/// The Redis version whose commands and replies Kvorum has.
+pub const REDIS_VERSION: &str = "8.6.0";
 
 /// State that all connections of a port share.
 #[derive(Debug)]

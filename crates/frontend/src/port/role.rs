@@ -9,7 +9,7 @@ use super::{Port, PortContext};
 use crate::client::Client;
 use crate::client::pubsub::counts::CountScope;
 use crate::limits::admission::Rules;
-use kvorum_cluster::{BASE_LEVEL, Feature, Mode, Shard, Topology, View};
+use kvorum_cluster::{Mode, Shard, Topology, View};
 use kvorum_endpoint::Router;
 use std::sync::{Arc, OnceLock};
 
@@ -134,14 +134,6 @@ impl<'a> PortContext<'a> {
     /// The mode in INFO and HELLO. An endpoint must not turn a plain client into a cluster client.
     pub(crate) fn shown_mode(&self) -> Mode {
         if self.port.role.is_endpoint() { Mode::Standalone } else { self.mode() }
-    }
-
-    /// The feature level of the cluster. While it is unknown, this is the lowest one possible, because clients
-    /// choose their commands by the version that they saw when they connected.
-    pub(crate) fn level(&self) -> u16 {
-        let is_proxy = matches!(self.port.role, PortRole::Proxy(_));
-        let lowest = if is_proxy { Feature::Sessions.level() } else { BASE_LEVEL };
-        self.replica.map_or(lowest, |replica| replica.view().topology.level.max(lowest))
     }
 
     /// The router whose links bring a client's invalidations. A data port gets them from its own replica.

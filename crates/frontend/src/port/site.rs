@@ -24,6 +24,8 @@ impl Port {
             REPLACED
         } else if self.server.is_restoring.is_on() {
             Error::new(crate::route::LOADING)
+        } else if self.server.awaits_level.is_on() {
+            Error::new(crate::route::AWAITS_LEVEL)
         } else if self.server.is_blocked.is_on() {
             BLOCKED
         } else {

@@ -7,8 +7,7 @@ use crate::port::last_led::{LastLed, Noted};
 use crate::port::routers::Routers;
 use crate::port::{OpenPort, Port, PortContext};
 use kvorum_cluster::{ReplicaId, ShardId, View};
-use kvorum_node::{ClientAddresses, Node};
-use kvorum_tls::Parked;
+use kvorum_node::Node;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -28,8 +27,6 @@ pub(crate) struct PortState<R> {
     node: Option<Node>,
     /// Only the endpoint has them.
     routers: OnceLock<Arc<dyn Routers>>,
-    /// Takes the connections of leader ports, once the port listens.
-    pub(crate) hand: OnceLock<tokio::sync::mpsc::Sender<Handed>>,
 }
 
 impl<R> PortState<R> {
@@ -42,7 +39,6 @@ impl<R> PortState<R> {
             last_led: LastLed::default(),
             node,
             routers: OnceLock::new(),
-            hand: OnceLock::new(),
         }
     }
 
@@ -109,11 +105,3 @@ impl<R: Backend> Occupant for PortState<R> {
 
 /// The open client ports by shard.
 pub(crate) type OpenPorts = Arc<RwLock<BTreeMap<ShardId, Arc<PortState<PortBackend>>>>>;
-
-/// A connection that a leader port has accepted, for the data port of the leader.
-pub(crate) struct Handed {
-    pub(crate) stream: Parked,
-    pub(crate) addresses: ClientAddresses,
-    /// Whether the stream comes from a server, which waits for [`RELAY_TAKEN`](kvorum_node::RELAY_TAKEN).
-    pub(crate) is_relayed: bool,
-}

@@ -18,7 +18,7 @@ use super::presence::PeerRequest;
 use crate::client::pubsub::{Kind, outbox_limit};
 use crate::stats::clock;
 use futures::future::join_all;
-use kvorum_cluster::{Address, Feature, FeatureLevel, ServerId, View};
+use kvorum_cluster::{Address, ServerId, View};
 use kvorum_keyspace::Sink;
 use kvorum_node::Node;
 use kvorum_resp::{Protocol, RespSink};
@@ -150,10 +150,9 @@ fn is_available(view: &View, server: ServerId) -> bool {
 /// Keeps the candidates current and reminds the clients of `endpoint`, until the future is dropped.
 pub(crate) async fn run(endpoint: Arc<Port>, node: Node) {
     let Some(address) = endpoint.settings.start.tiebreaker_address.0.clone() else { return };
-    let has_feature = |view: &View| view.topology.level.supports(Feature::TieBreaker);
     let me = loop {
         match node.server().server_id {
-            Some(me) if node.view().as_deref().is_some_and(has_feature) => break me,
+            Some(me) if node.view().is_some() => break me,
             _ => sleep(INTERVAL).await,
         }
     };

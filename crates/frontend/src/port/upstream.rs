@@ -14,9 +14,6 @@ pub(crate) trait Upstream: Send + Sync {
     /// Waits for the first contact with the cluster.
     fn discovered(&self) -> BoxFuture<'_, Outcome>;
 
-    /// Whether the servers learn which client a forwarded command is from, and show it to monitors.
-    fn names_clients(&self) -> bool;
-
     /// Whether a server accepts this password. If it does, the user's rules are known here afterwards.
     fn verify<'a>(
         &'a self,

@@ -38,7 +38,6 @@ const MAX_IDLE: usize = 4;
 pub(super) enum Kept {
     None = 0,
     ForCommands = 1,
-    ForCommandsAndPublisher = 2,
 }
 
 pub(super) struct Account {
@@ -151,12 +150,12 @@ impl Account {
     }
 
     /// A connection for messages, which may keep it for long. Server commands get theirs first.
-    pub(super) async fn take_dedicated(&self, kept: Kept) -> Result<ServerConnection, UpstreamError> {
+    pub(super) async fn take_dedicated(&self) -> Result<ServerConnection, UpstreamError> {
         let home = self.home().await?;
         if !self.idle.lock().iter().any(|idle| idle.address == home) {
             self.refresh().await?;
         }
-        match self.take_connection(kept).await {
+        match self.take_connection(Kept::ForCommands).await {
             // After a password change, there is no other.
             Err(UpstreamError::Revoked) => self.take_connection(Kept::None).await,
             outcome => outcome,

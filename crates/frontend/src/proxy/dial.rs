@@ -4,8 +4,8 @@ use super::error::UpstreamError;
 use crate::client::counts::ClientReport;
 use crate::client::monitor::OUTBOX_BYTES;
 use crate::command::proxy_protocol::clients::claim_prefix;
-use crate::command::proxy_protocol::for_proxy::{FOLLOWS_CONVERSION, POLL_TIME, Status};
-use kvorum_cluster::{Address, Feature, FeatureLevel};
+use crate::command::proxy_protocol::for_proxy::{POLL_MARK, POLL_TIME, Status};
+use kvorum_cluster::Address;
 use kvorum_config::UpstreamTls;
 use kvorum_keyspace::Error;
 use kvorum_resp::client::{Client, ClientLimits, Reply};
@@ -132,7 +132,6 @@ impl ServerConnection {
         user: &[u8],
         password: &[u8],
     ) -> Result<bool, UpstreamError> {
-        let client = client.filter(|_| self.status.level.supports(Feature::ProxyClients));
         let prefix = client.map(claim_prefix).unwrap_or_default();
         let args: Vec<&[u8]> = prefix.iter().map(Vec::as_slice).chain([b"AUTH", user, password]).collect();
         match self.step(&args).await {
@@ -165,8 +164,7 @@ impl ServerConnection {
     /// is over. `report` has the answer to the previous question and the number of clients. Returns the next
     /// question, which is empty if there is none. A connection with an empty report gets no questions.
     pub(super) async fn poll(&mut self, report: &[&[u8]]) -> Result<Vec<u8>, UpstreamError> {
-        let mark = if self.status.level.supports(Feature::Conversion) { FOLLOWS_CONVERSION } else { b"" };
-        let args = [&b"KVORUM"[..], b"STATUS", &[mark, self.digest.as_bytes()].concat()];
+        let args = [&b"KVORUM"[..], b"STATUS", &[POLL_MARK, self.digest.as_bytes()].concat()];
         self.resp.queue(&[&args[..], report].concat());
         let reply = timeout(POLL_TIME + POLL_GRACE, self.resp.read_reply()).await??;
         if *reply.element(1) != Reply::Null {

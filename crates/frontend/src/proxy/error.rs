@@ -19,13 +19,12 @@ pub(super) enum UpstreamError {
     /// The server replied with an error, so the connection is still usable.
     #[error("{0}")]
     Rejected(ErrorReply),
-    #[error("not a data port of Kvorum 0.3 or later")]
+    #[error("not a data port of Kvorum 0.4 or later")]
     Unsupported,
     #[error("the server requires TLS; set --upstream-tls or --upstream-cacert")]
     NeedsTls,
-    /// The server's error for features that the cluster has not enabled yet.
-    #[error("{0}")]
-    NeedsUpgrade(String),
+    #[error(transparent)]
+    UnservedLevel(#[from] kvorum_cluster::UnservedLevel),
     #[error("the server belongs to a different cluster, {0}")]
     OtherCluster(String),
     #[error("the cluster was replaced by its standby; add the other site to --seeds")]
@@ -56,7 +55,7 @@ impl UpstreamError {
 
     /// Whether waiting for a failover cannot help.
     pub(super) fn is_permanent(&self) -> bool {
-        matches!(self, UpstreamError::NeedsUpgrade(_) | UpstreamError::Revoked | UpstreamError::Retired)
+        matches!(self, UpstreamError::Revoked | UpstreamError::Retired)
     }
 }
 
@@ -79,7 +78,7 @@ impl From<Elapsed> for UpstreamError {
 impl From<UpstreamError> for Error {
     fn from(error: UpstreamError) -> Error {
         Error::one_line(match error {
-            UpstreamError::NeedsUpgrade(text) => text,
+            UpstreamError::UnservedLevel(_) => format!("LOADING The proxy cannot use the cluster: {error}"),
             UpstreamError::Revoked => format!("NOAUTH Authentication required: {error}"),
             _ => format!("CLUSTERDOWN The proxy cannot reach the cluster: {error}"),
         })

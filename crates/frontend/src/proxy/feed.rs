@@ -4,7 +4,7 @@
 //! clients never waits, so a slow one delays no other. After a lost connection, the feed resumes at its cursor on
 //! any server, which replays what was missed or reports a gap.
 
-use super::account::{Account, Kept};
+use super::account::Account;
 use super::dial::ServerConnection;
 use super::error::{RETRY_PAUSE, UpstreamError};
 use crate::client::Client;
@@ -248,7 +248,7 @@ impl FeedTask {
     /// Serves the feed on one connection. Returns `Ok` once nobody needs it.
     async fn connect(&mut self) -> Result<(), UpstreamError> {
         let account = Arc::clone(&self.account);
-        let mut connection = account.take_dedicated(Kept::ForCommands).await?;
+        let mut connection = account.take_dedicated().await?;
         let address = connection.address.clone();
         let serving = async {
             self.start(&mut connection).await?;

@@ -56,7 +56,7 @@ pub(super) struct Generation {
 impl Generation {
     /// Without an ID, the seeds determine the cluster.
     pub(super) fn start(blueprint: &Blueprint, cluster_id: Option<String>) -> Generation {
-        let shares = shares(blueprint.clients.maxmemory_clients, false);
+        let shares = shares(blueprint.clients.maxmemory_clients);
         let pool = MemoryPool::new(PoolLimits { shared: shares.spare_bytes, ..PoolLimits::NONE });
         let server = blueprint.settings.context(Control::default(), pool.clone(), "");
         server.allowance.set(shares);
@@ -82,9 +82,7 @@ impl Generation {
             layout: OnceLock::new(),
             has_pinned_databases: Flag::default(),
             is_converted: Flag::default(),
-            resends: Flag::default(),
             master_name: Mutex::default(),
-            level: kvorum_cluster::BASE_LEVEL.into(),
             own_settings: blueprint.own_settings.clone(),
             followed_limits: Mutex::default(),
             counters: Counters::default(),
@@ -118,7 +116,7 @@ impl Generation {
                 cluster_id = await_successor(&self.shared, &predecessors, blueprint.is_pinned) => Some(cluster_id),
             };
             if successor.is_none() {
-                listener.close(tcp, unix).await;
+                listener.close(tcp, unix);
                 return self;
             }
             predecessors.extend(self.shared.servers.cluster_id().map(str::to_owned));

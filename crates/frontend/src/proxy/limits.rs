@@ -30,7 +30,7 @@ impl Shared {
 
     pub(super) fn update_shares(&self) {
         let limit = self.port.settings.maxmemory_clients.get();
-        self.port.server.allowance.set(shares(limit, self.resends.is_on()));
+        self.port.server.allowance.set(shares(limit));
     }
 
     /// `args` are those of a CONFIG SET, whose reply cannot say that it does not apply here.
@@ -47,11 +47,11 @@ impl Shared {
     }
 }
 
-/// The limits for clients. The other files are for connections to servers: without feeds, one for each subscriber.
-pub(super) fn shares(maxmemory_clients: MemoryLimit, has_feeds: bool) -> Shares {
+/// The limits for clients. The other files are for connections to servers.
+pub(super) fn shares(maxmemory_clients: MemoryLimit) -> Shares {
     let files = kvorum_platform::process::open_file_limit().unwrap_or(u64::MAX);
     let memory = usable_memory_bytes();
     let client_bytes = maxmemory_clients.bytes(usable_memory_bytes);
-    let peer_files = if has_feeds { files / 4 } else { files / 2 };
+    let peer_files = files / 4;
     Resources { files, peer_files, replicas: 0, memory, shared_bytes: memory / 2, client_bytes }.shares()
 }

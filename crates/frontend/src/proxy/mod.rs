@@ -22,7 +22,6 @@ mod publish;
 mod report;
 mod sentinel;
 mod servers;
-mod subscriptions;
 mod successor;
 mod turns;
 mod upstream;
@@ -50,12 +49,11 @@ use crate::serve::reload::LiveSettings;
 use crate::serve::watchdog::{Watchdog, WatchdogThread};
 use crate::stats::clock;
 use futures::future::BoxFuture;
-use kvorum_cluster::{Feature, FeatureLevel, Mode};
+use kvorum_cluster::Mode;
 use kvorum_config::{ClientLimitValues, ConfigError, Password, ProxyConfig};
 use kvorum_tls::TlsError;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -99,7 +97,7 @@ impl Proxy {
     /// See [`ProxyError`].
     pub fn start(config: ProxyConfig) -> Result<Proxy, ProxyError> {
         clock::process_start();
-        let connections = shares(config.clients.maxmemory_clients, true).connections;
+        let connections = shares(config.clients.maxmemory_clients).connections;
         if connections < config.clients.maxclients {
             warn!(connections, "the open file limit allows fewer clients than maxclients");
         }
@@ -174,11 +172,8 @@ struct Shared {
     has_pinned_databases: Flag,
     /// Whether a server has reported a conversion from standalone mode.
     is_converted: Flag,
-    /// Whether a server has reported a feature level that has feeds and resends messages.
-    resends: Flag,
-    /// The `sentinel-master-name` and the feature level that a server has last reported.
+    /// The `sentinel-master-name` that a server has last reported.
     master_name: Mutex<Option<String>>,
-    level: AtomicU16,
     /// See [`ProxyConfig::own_settings`].
     own_settings: BTreeSet<String>,
     /// The servers' limits that were applied last.
@@ -222,16 +217,11 @@ impl Shared {
             *self.port.server.followed_topology.lock() = topology;
         }
         self.master_name.lock().clone_from(&status.master_name);
-        self.level.fetch_max(status.level, Ordering::Relaxed);
         if status.is_converted {
             self.is_converted.set(true);
         }
         if status.has_pinned_databases {
             self.has_pinned_databases.set(true);
-        }
-        if status.level.supports(Feature::ResentMessages) && !self.resends.is_on() {
-            self.resends.set(true);
-            self.update_shares();
         }
     }
 

@@ -4,7 +4,7 @@
 //! MONITOR continues on the next home server, without the commands in between.
 
 use super::Shared;
-use super::account::{Account, Kept};
+use super::account::Account;
 use super::dial::ServerConnection;
 use super::error::{RETRY_PAUSE, Retries, UpstreamError};
 use super::turns::Party;
@@ -85,7 +85,7 @@ impl Account {
 
     /// Returns a connection, and the server's reply to MONITOR on it.
     async fn connect_monitor(&self) -> Result<(ServerConnection, Outcome), UpstreamError> {
-        let mut connection = self.take_dedicated(Kept::ForCommands).await?;
+        let mut connection = self.take_dedicated().await?;
         let address = connection.address.clone();
         connection.resp.queue(&["MONITOR"]);
         let reply = self.while_home_is(&address, connection.next_reply()).await?;

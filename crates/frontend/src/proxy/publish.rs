@@ -4,7 +4,7 @@
 //! already have. So a message is resent until a server has confirmed it, and from feature level 4 until that server
 //! has passed it on to the others. A message that is given up keeps its number, which shows the servers the gap.
 
-use super::account::{Account, Kept};
+use super::account::Account;
 use super::dial::ServerConnection;
 use super::error::{RETRY_PAUSE, UpstreamError};
 use crate::port::upstream::MessageOrigin;
@@ -176,7 +176,7 @@ impl PublishTask {
     /// Sends on one connection until there is nothing left to send or to wait for.
     async fn connect(&mut self) -> Result<(), UpstreamError> {
         let account = Arc::clone(&self.account);
-        let mut connection = account.take_dedicated(Kept::ForCommands).await?;
+        let mut connection = account.take_dedicated().await?;
         let address = connection.address.clone();
         let sending = async {
             self.resend_confirmed(&mut connection).await?;
@@ -268,7 +268,6 @@ impl PublishTask {
         if renumbers {
             connection.resp.read_reply().await?;
         }
-        let retains = self.account.shared.resends.is_on();
         for _ in 0..count {
             let outcome = connection.next_reply().await?.map(|reply| reply.integer().unwrap_or(0));
             let Some(mut queued) = self.unconfirmed.pop_front() else { break };
@@ -276,7 +275,7 @@ impl PublishTask {
             // The server numbers only the messages that it accepts.
             let is_accepted = outcome.is_ok();
             queued.answer(outcome);
-            if is_accepted && retains {
+            if is_accepted {
                 self.confirmed_bytes += queued.bytes();
                 self.confirmed.push_back((self.next, queued));
             }

@@ -7,8 +7,6 @@ use super::Shared;
 use super::account::Account;
 use super::dial::ServerConnection;
 use super::error::{Retries, UpstreamError};
-use crate::command::proxy_protocol::for_proxy::Status;
-use kvorum_cluster::{Feature, FeatureLevel};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -20,29 +18,15 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn run(shared: Arc<Shared>) {
     loop {
         sleep(INTERVAL).await;
-        let is_too_old = shared.contact.lock().as_ref().is_ok_and(|status| !accepts_claims(status));
-        if is_too_old {
-            // Such a server counts logins and denials itself, so they must not be reported after its upgrade.
-            shared.port.stats.take_report();
-        }
         shared.report_counts().await;
     }
 }
 
-fn accepts_claims(status: &Status) -> bool {
-    status.level.supports(Feature::ProxyClients)
-}
-
 impl Shared {
-    /// Whether the servers accept claims and reports.
-    pub(super) fn names_clients(&self) -> bool {
-        self.contact.lock().as_ref().is_ok_and(accepts_claims)
-    }
-
     /// Reports as the first user that reaches a server.
     pub(super) async fn report_counts(&self) {
         for account in self.accounts.all() {
-            if !self.port.stats.has_report() || !self.names_clients() {
+            if !self.port.stats.has_report() || self.contact.lock().is_err() {
                 return;
             }
             if let Err(error) = self.report_as(&account).await {
@@ -75,7 +59,7 @@ impl Shared {
     /// Returns once the servers have all counts so far, including those that another task is sending.
     async fn report_on(&self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
         let _sending = self.reporting.lock().await;
-        if !self.port.stats.has_report() || !accepts_claims(&connection.status) {
+        if !self.port.stats.has_report() {
             return Ok(());
         }
         let json =

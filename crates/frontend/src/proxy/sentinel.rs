@@ -13,7 +13,6 @@ use crate::sentinel::{self, Monitored, ProxyFacts, SentinelPort};
 use crate::serve::ServeError;
 use kvorum_node::MemoryPool;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 use tracing::info;
 
@@ -30,7 +29,7 @@ pub(super) fn open(
     let Some(address) = config.sentinel() else { return Ok(None) };
     let listener = open_listener(address).map_err(|source| ServeError::Listen { address, source })?;
     let server = blueprint.settings.context(Control::default(), MemoryPool::default(), "");
-    let all = shares(config.maxmemory_clients, true);
+    let all = shares(config.maxmemory_clients);
     server.allowance.set(Shares { connections: all.connections / CONNECTION_RATIO, ..all });
     let mut port = Port::new(address.port(), 0, random_hex(), server);
     port.role = PortRole::ProxySentinel;
@@ -42,12 +41,7 @@ pub(super) fn open(
         if !names.contains(&of_servers) {
             names.push(of_servers);
         }
-        ProxyFacts {
-            port: shared.port.number,
-            names,
-            level: shared.level.load(Ordering::Relaxed),
-            is_replaced: shared.port.shows_replacement(),
-        }
+        ProxyFacts { port: shared.port.number, names, is_replaced: shared.port.shows_replacement() }
     };
     info!(%address, "serving clients on the Sentinel port");
     Ok(Some(sentinel::open(listener, port, Monitored::Proxy(Box::new(facts)))))

@@ -9,7 +9,7 @@ use crate::command::proxy_protocol::for_proxy::Status;
 use crate::limits::allowance::Allowance;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kvorum_cluster::{Address, Feature, FeatureLevel, needs_upgrade};
+use kvorum_cluster::{Address, FeatureLevel, UnservedLevel};
 use kvorum_config::{PeerAddresses, ProxyConfig};
 use kvorum_endpoint::ClusterView;
 use kvorum_tls::TlsError;
@@ -155,11 +155,11 @@ impl Servers {
         if self.cluster_id.get_or_init(|| cluster_id.clone()) != cluster_id {
             return Err(UpstreamError::OtherCluster(cluster_id.clone()));
         }
-        match level.supports(Feature::Sessions) {
+        match level.is_served() {
             true => Ok(connection),
             // A server that replays its log passes through earlier levels.
             false if self.view().is_some() => Err(UpstreamError::Stale),
-            false => Err(UpstreamError::NeedsUpgrade(needs_upgrade(Feature::Sessions.level()))),
+            false => Err(UnservedLevel(*level).into()),
         }
     }
 

@@ -47,9 +47,7 @@ enum Decision<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 enum Refusal {
-    #[error(
-        "its lineage does not name the proxy's cluster, or it runs Kvorum 0.3; restart the proxy to use it"
-    )]
+    #[error("its lineage does not name the proxy's cluster; restart the proxy to use it")]
     Unrelated,
     #[error("the proxy has left it for its successor; stop its servers")]
     Predecessor,

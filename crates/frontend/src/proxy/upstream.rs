@@ -5,7 +5,6 @@ use super::account::Account;
 use super::error::{Retries, UpstreamError};
 use super::feed::FlushTimeout;
 use super::monitor::Monitoring;
-use super::subscriptions::Mirror;
 use super::turns::Party;
 use crate::client::Client;
 use crate::client::pubsub::check_room;
@@ -20,7 +19,7 @@ use crate::stats::count_relayed_error;
 use crate::stats::notices::Notice;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use kvorum_cluster::{Feature, FeatureLevel, Mode};
+use kvorum_cluster::Mode;
 use kvorum_endpoint::Router;
 use kvorum_keyspace::{Args, Command, DATABASES, Error, Outcome};
 use kvorum_node::Publication;
@@ -33,7 +32,6 @@ use std::sync::atomic::Ordering;
 pub(super) struct ClusterUpstream {
     shared: Arc<Shared>,
     /// By client ID.
-    subscribers: Mutex<BTreeMap<u64, Mirror>>,
     monitors: Mutex<BTreeMap<u64, Monitoring>>,
     /// By client ID: the accounts whose feeds it has joined. A subscription stays with the user that began it.
     feeds: Mutex<BTreeMap<u64, Vec<Arc<Account>>>>,
@@ -41,12 +39,7 @@ pub(super) struct ClusterUpstream {
 
 impl ClusterUpstream {
     pub(super) fn new(shared: &Arc<Shared>) -> ClusterUpstream {
-        ClusterUpstream {
-            shared: Arc::clone(shared),
-            subscribers: Mutex::default(),
-            monitors: Mutex::default(),
-            feeds: Mutex::default(),
-        }
+        ClusterUpstream { shared: Arc::clone(shared), monitors: Mutex::default(), feeds: Mutex::default() }
     }
 
     async fn change_monitor(&self, client: &Arc<Client>, change: &ListenChange) -> Outcome {
@@ -60,23 +53,6 @@ impl ClusterUpstream {
             _ => {}
         }
         Ok(())
-    }
-
-    /// Applies a change of subscriptions to the client's own connection.
-    async fn change_mirror(&self, client: &Arc<Client>, change: ListenChange) -> Outcome {
-        let mirror = match change {
-            ListenChange::Confirm | ListenChange::Monitor => None,
-            ListenChange::Reset => self.subscribers.lock().remove(&client.id),
-            ListenChange::Prune => self.subscribers.lock().get(&client.id).cloned(),
-            _ => {
-                let mut mirrors = self.subscribers.lock();
-                Some(mirrors.entry(client.id).or_insert_with(|| Mirror::start(&self.shared, client)).clone())
-            }
-        };
-        match mirror {
-            Some(mirror) => mirror.apply(change).await,
-            None => Ok(()),
-        }
     }
 
     /// Applies a change of subscriptions to the client's feeds.
@@ -157,10 +133,6 @@ impl Upstream for ClusterUpstream {
         })
     }
 
-    fn names_clients(&self) -> bool {
-        self.shared.names_clients()
-    }
-
     fn verify<'a>(
         &'a self,
         client: &'a Client,
@@ -182,7 +154,6 @@ impl Upstream for ClusterUpstream {
         let request = [subcommand, description].map(<[u8]>::to_vec);
         let shared = Arc::clone(&self.shared);
         let client = Arc::clone(client);
-        // Servers before version 0.4 reject the request, and only the proxy's log has the client.
         tokio::spawn(async move { _ = shared.forward(&client, &request, Purpose::Notice).await });
     }
 
@@ -232,17 +203,12 @@ impl Upstream for ClusterUpstream {
 
     fn listen<'a>(&'a self, client: &'a Arc<Client>, mut change: ListenChange) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
-            let has_feeds = self.shared.resends.is_on() && !self.subscribers.lock().contains_key(&client.id);
             self.change_monitor(client, &change).await?;
-            match has_feeds {
-                true => self.change_feeds(client, &mut change).await,
-                false => self.change_mirror(client, change).await,
-            }
+            self.change_feeds(client, &mut change).await
         })
     }
 
     fn leave(&self, client: &Client) {
-        self.subscribers.lock().remove(&client.id);
         self.monitors.lock().remove(&client.id);
         let accounts = self.feeds.lock().remove(&client.id);
         for account in accounts.unwrap_or_default() {
@@ -286,10 +252,7 @@ impl Shared {
                 retries.after(error).await?;
                 continue;
             }
-            // The status of an idle connection may be old, and without a claim the server hides the pinned databases.
-            let has_claim = !matches!(purpose, Purpose::Notice)
-                && (connection.status.level.supports(Feature::ProxyClients)
-                    || self.has_pinned_databases.is_on());
+            let has_claim = !matches!(purpose, Purpose::Notice);
             let prefix = if has_claim { claim_prefix(client) } else { vec![b"KVORUM".into()] };
             connection.resp.queue(&Vec::from_iter(prefix.iter().chain(request)));
             match account.while_home_is(&address, connection.next_reply()).await {

@@ -3,7 +3,7 @@
 pub(crate) mod addressing;
 
 use crate::route::addressing::Addressing;
-use kvorum_cluster::{ExpectedRole, Feature, FeatureLevel, Intent, Mode, ReplicaId, Route, View, route};
+use kvorum_cluster::{ExpectedRole, Intent, Mode, ReplicaId, Route, View, route};
 use kvorum_keyspace::{Args, Command, Keyspace, Run, Settings, Sink, Slot, home_slot, slot_of};
 use smallvec::SmallVec;
 use std::sync::LazyLock;
@@ -11,6 +11,9 @@ use std::sync::LazyLock;
 pub(crate) use kvorum_endpoint::round::{CLUSTER_DOWN, NOT_SERVED, UNKNOWN};
 
 pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+/// The cluster is below the oldest served feature level.
+pub(crate) const AWAITS_LEVEL: &str =
+    "LOADING The cluster is upgrading the data of an earlier version; see `kvorum cluster status`";
 
 /// The keys are in different slots.
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -57,11 +60,7 @@ pub(crate) fn decide(
     }
     let intent = if command.is_write() { Intent::Write } else { Intent::Read };
     let route_for = |intent| route(view, me, slots.iter().copied(), intent, expected_role);
-    let is_read_here = || {
-        view.topology.level.supports(Feature::ScriptEffects)
-            && command.may_only_read(args)
-            && route_for(Intent::Read) == Route::Stale
-    };
+    let is_read_here = || command.may_only_read(args) && route_for(Intent::Read) == Route::Stale;
     match route_for(intent) {
         // A follower runs a script until it writes.
         Route::Moved { .. } | Route::ReadOnly if is_read_here() => Decision::Run(Destination::Follower),

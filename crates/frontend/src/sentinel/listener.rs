@@ -26,7 +26,7 @@ pub(crate) fn open(listener: TcpListener, port: Port, monitored: Monitored) -> S
     let listening = async move {
         let state = Arc::clone(&shared);
         let serve = move |stream, client| connection::serve(Arc::clone(&state), stream, client);
-        accept_until((listener, None, stopped), &shared.port, &shared.draining, serve, |_| ()).await;
+        accept_until(listener, stopped, &shared.port, &shared.draining, serve, |_| ()).await;
     };
     SentinelPort { stop, task: tokio::spawn(listening) }
 }

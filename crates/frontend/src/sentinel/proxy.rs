@@ -15,7 +15,6 @@ pub(crate) struct ProxyFacts {
     pub(crate) port: u16,
     /// What SENTINEL MASTERS lists. Some libraries search that list, and never send their name.
     pub(crate) names: Vec<String>,
-    pub(crate) level: u16,
     /// Whether a standby has replaced its cluster. It then names no master, so that clients ask another proxy.
     pub(crate) is_replaced: bool,
 }
@@ -36,10 +35,6 @@ impl ProxyMaster<'_> {
 impl Masters for ProxyMaster<'_> {
     fn port(&self) -> &Port {
         self.port
-    }
-
-    fn level(&self) -> u16 {
-        self.facts.level
     }
 
     fn summaries(&self) -> Vec<Summary> {

@@ -40,8 +40,6 @@ const PUBLIC_COMMANDS: &str = "auth hello info ping quit reset role subscribe ps
 /// What a Sentinel port monitors: the shards of a server, or a proxy itself.
 pub(super) trait Masters {
     fn port(&self) -> &Port;
-    /// The feature level of the cluster.
-    fn level(&self) -> u16;
     fn summaries(&self) -> Vec<Summary>;
     /// Whether there are masters, and none has this name.
     fn is_misnamed(&self, name: &[u8]) -> bool;
@@ -232,11 +230,11 @@ impl Session {
             }
             "hello" => {
                 let args = if is_public { without_login(args) } else { args.to_vec() };
-                self.inner.greet(&args, around.port(), around.level(), ("sentinel", None), out)?;
+                self.inner.greet(&args, around.port(), ("sentinel", None), out)?;
             }
             "info" => {
                 let own = replies::info(&around.summaries());
-                out.bulk(info::of_sentinel(args, around.port(), around.level(), &own).as_bytes());
+                out.bulk(info::of_sentinel(args, around.port(), &own).as_bytes());
             }
             "role" => role(&around.summaries(), out),
             "reset" => {

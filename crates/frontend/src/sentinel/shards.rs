@@ -27,10 +27,6 @@ impl Masters for Surroundings<'_> {
         self.port
     }
 
-    fn level(&self) -> u16 {
-        (self.scene)().map_or(kvorum_cluster::BASE_LEVEL, |scene| scene.view.topology.level)
-    }
-
     fn summaries(&self) -> Vec<Summary> {
         (self.scene)().iter().flat_map(SentinelView::masters).map(Summary::of).collect()
     }

@@ -10,7 +10,6 @@ use super::ServeError;
 use crate::client::tracking::Tracking;
 use crate::connection::accept::endpoint_listener::EndpointListener;
 use crate::connection::accept::listener::{drain, listen, open_listener, sweep};
-use crate::connection::accept::relay::LeaderRelay;
 use crate::limits::allowance::Resources;
 use crate::limits::memory::monitor::MemoryMonitor;
 use crate::limits::memory::process;
@@ -278,14 +277,8 @@ impl DataPorts {
         let _there = self.node.runtime_of_first_shard().enter();
         let address = SocketAddr::new(self.server.settings.start.bind, self.node.config().base_port);
         let listener = open_listener(address).map_err(|source| ServeError::Listen { address, source })?;
-        let relay = LeaderRelay {
-            node: self.node.clone(),
-            ports: Arc::clone(&self.shown),
-            server: Arc::clone(&self.server),
-            is_base_port: true,
-        };
         let (stop, stopped) = watch::channel(());
-        let stand_in = EndpointListener::new(Arc::clone(&self.endpoint)).with_relay(relay);
+        let stand_in = EndpointListener::at_base_port(Arc::clone(&self.endpoint));
         self.stand_in = Some((stop, tokio::spawn(stand_in.listen(Some(listener), None, stopped))));
         info!(%address, "no replica on the base port; forwarding clients to the first shard's leader");
         Ok(())

@@ -6,7 +6,6 @@ use super::ServeError;
 use crate::client::tracking::Tracking;
 use crate::connection::accept::endpoint_listener::{EndpointListener, open_unix};
 use crate::connection::accept::listener::open_listener;
-use crate::connection::accept::relay::LeaderRelay;
 use crate::link::NodeLinks;
 use crate::port::backend::vacancy::PortBackend;
 use crate::port::routers::ThreadRouters;
@@ -41,15 +40,15 @@ pub(crate) fn use_links(endpoint: &PortState<PortBackend>, links: NodeLinks) {
 
 /// Opens the endpoint port and the unix socket, as far as they are configured. They close when `stopped` does.
 pub(super) fn listen(
+    node: &Node,
     endpoint: &Arc<PortState<PortBackend>>,
-    relay: LeaderRelay,
     stopped: watch::Receiver<()>,
 ) -> Result<JoinHandle<()>, ServeError> {
-    let runtime = relay.node.runtime_of_first_shard().clone();
+    let runtime = node.runtime_of_first_shard().clone();
     let _there = runtime.enter();
     let (tcp, unix) = open_listeners(&endpoint.port.settings.start)?;
     endpoint.port.server.all_ports.has_endpoint_port.set(tcp.is_some());
-    Ok(tokio::spawn(EndpointListener::new(Arc::clone(endpoint)).with_relay(relay).listen(tcp, unix, stopped)))
+    Ok(tokio::spawn(EndpointListener::new(Arc::clone(endpoint)).listen(tcp, unix, stopped)))
 }
 
 /// Opens the configured sockets of a server's or proxy's endpoint on the current runtime.

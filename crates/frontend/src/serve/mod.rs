@@ -16,7 +16,7 @@ use crate::acl::Catalog;
 use crate::client::auth::login;
 use crate::command;
 use crate::connection::accept::listener::open_listener;
-use crate::connection::accept::relay::{self, LeaderRelay};
+use crate::connection::takeover::export::serve_exports;
 use crate::executor::forwarded::run_forwarded;
 use crate::link::NodeLinks;
 use crate::port::backend::vacancy::PortBackend;
@@ -29,6 +29,7 @@ use crate::serve::status::ServerStatus;
 use crate::stats::CommandIndex;
 use crate::stats::clock::process_start;
 use futures::future::BoxFuture;
+use kvorum_cluster::FeatureLevel;
 use kvorum_config::PEER_PORT_OFFSET;
 use kvorum_node::Node;
 use std::io;
@@ -141,7 +142,7 @@ impl Frontend {
     }
 
     /// Opens the Sentinel port, the endpoint port and the unix socket, if they are configured, and accepts the
-    /// clients, commands and messages that other servers pass on.
+    /// exports, commands and messages that other servers pass on.
     ///
     /// # Errors
     /// When one of them cannot be opened.
@@ -153,15 +154,9 @@ impl Frontend {
         }
         self.follow_users();
 
-        relay::take_relays(&self.node, &self.open_ports);
+        serve_exports(&self.node, &self.open_ports);
         let (stop, stopped) = watch::channel(());
-        let relay = LeaderRelay {
-            node: self.node.clone(),
-            ports: Arc::clone(&self.open_ports),
-            server: Arc::clone(&self.server),
-            is_base_port: false,
-        };
-        self.endpoint_listener = Some((stop, endpoint::listen(&self.endpoint, relay, stopped)?));
+        self.endpoint_listener = Some((stop, endpoint::listen(&self.node, &self.endpoint, stopped)?));
 
         self.tasks.spawn_on(self.server.exchange_messages(&self.node), self.node.runtime());
         let server = Arc::clone(&self.server);
@@ -215,6 +210,7 @@ impl Frontend {
                 }
                 users.review_blocked();
             }
+            server.awaits_level.set(!topology.level.is_served());
             server.is_restoring.set(false);
             if were_unknown && let Some(exposure) = users.client_exposure() {
                 warn!("{exposure}");

@@ -91,6 +91,7 @@ impl LiveSettings {
             settings: Arc::clone(&self.settings),
             commands: &COMMANDS,
             is_restoring: Flag::default(),
+            awaits_level: Flag::default(),
             is_replaced: Flag::default(),
             is_blocked: Flag::default(),
             followed_topology: kvorum_config::EndpointTopology::Auto.into(),

@@ -10,7 +10,7 @@ impl PortStats {
     pub(crate) fn record_cross_slot(&self, command: &'static Command, databases: impl FnOnce() -> u16) {
         let count = *self.cross_slot.lock().entry(command.name).and_modify(|count| *count += 1).or_insert(1);
         if 10_u64.pow(count.ilog10()) == count {
-            let condition = if databases() > 1 { "" } else { " after `kvorum cluster enable-databases`" };
+            let condition = if databases() > 1 { "" } else { " after `kvorum cluster upgrade --finish`" };
             warn!(
                 command = command.name,
                 count,

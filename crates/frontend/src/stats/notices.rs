@@ -30,6 +30,8 @@ pub(crate) enum Notice {
     SentinelLogin,
     /// It has asked the Sentinel port for a master that does not exist.
     SentinelName,
+    /// It is a proxy of a version that this server rejects.
+    OldProxy,
 }
 
 impl Notice {
@@ -38,7 +40,7 @@ impl Notice {
         match self {
             Notice::RejectedSelect => Some(b"REJECTED-SELECT"),
             Notice::RefusedAcrossSlots => Some(b"REFUSED-ACROSS-SLOTS"),
-            Notice::SentinelLogin | Notice::SentinelName => None,
+            Notice::SentinelLogin | Notice::SentinelName | Notice::OldProxy => None,
         }
     }
 
@@ -51,6 +53,7 @@ impl Notice {
             Notice::RefusedAcrossSlots => {
                 warn!(client, "refused a request across slots; the error names the remedy")
             }
+            Notice::OldProxy => warn!(client, "rejected a proxy of Kvorum 0.3; upgrade it"),
             Notice::SentinelLogin => warn!(
                 client,
                 "rejected a Sentinel client; set its Sentinel user and password to those of the data, or point it \
@@ -68,7 +71,7 @@ impl Notice {
 /// The time and the client of the last notice of each kind.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    last: [Mutex<Option<(Instant, String)>>; 4],
+    last: [Mutex<Option<(Instant, String)>>; 5],
     /// The distinct clients whose SELECT was rejected, oldest first. They never expire, because a connection selects
     /// only once.
     selecting: Mutex<VecDeque<String>>,

@@ -8,7 +8,7 @@ pub struct Flags(u128);
 const SHOWN: usize = 20;
 
 /// Redis's flags in its order, then Kvorum's. The position of a name is the bit of its flag.
-const NAMES: [&str; 66] = [
+const NAMES: [&str; 64] = [
     "write",
     "readonly",
     "denyoom",
@@ -68,8 +68,6 @@ const NAMES: [&str; 66] = [
     "debugs_scripts",
     "converts_first",
     "terse_keys",
-    "stores_result",
-    "was_variadic",
     "flushes_database",
     "walks_keys",
     "split_write",
@@ -96,6 +94,8 @@ impl Flags {
     pub const PUBSUB: Flags = Flags::of("pubsub");
     /// May block its client.
     pub const BLOCKING: Flags = Flags::of("blocking");
+    /// Allowed while the data is not available yet.
+    pub const LOADING: Flags = Flags::of("loading");
     /// Not shown to MONITOR.
     pub const SKIP_MONITOR: Flags = Flags::of("skip_monitor");
     /// Not in the slow log.
@@ -191,10 +191,6 @@ impl Flags {
     pub const CONVERTS_FIRST: Flags = Flags::of("converts_first");
     /// COMMAND INFO shows only `RO` or `RW` for its keys, as for RedisBloom. ACLs still check all their accesses.
     pub const TERSE_KEYS: Flags = Flags::of("terse_keys");
-    /// It builds a collection while it holds scratch space. Below level 4, `apply` does not check their sum.
-    pub const STORES_RESULT: Flags = Flags::of("stores_result");
-    /// Below level 4, `apply` ignores arguments after its key and path.
-    pub const WAS_VARIADIC: Flags = Flags::of("was_variadic");
     /// It empties the selected database.
     pub const FLUSHES_DATABASE: Flags = Flags::of("flushes_database");
     /// An endpoint may split this write among shards. In a prepared round, no limit may then stop one of its parts.

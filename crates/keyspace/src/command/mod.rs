@@ -27,6 +27,7 @@ mod partial_sort;
 pub mod precaution;
 mod probabilistic;
 mod random;
+mod replay;
 pub mod routed;
 mod script;
 pub mod series;

@@ -78,7 +78,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("numkeys key [key ...] [LIMIT limit]")
         .about("set", "7.0.0", "Counts the members of a set intersection"),
     write("sinterstore", -3, sinterstore)
-        .flags("denyoom stores_result")
+        .flags("denyoom")
         .across(Across::Intersection)
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
@@ -90,7 +90,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key [key ...]")
         .about("set", "1.0.0", "Computes a set union"),
     write("sunionstore", -3, sunionstore)
-        .flags("denyoom stores_result")
+        .flags("denyoom")
         .across(Across::Values)
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")
@@ -102,7 +102,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key [key ...]")
         .about("set", "1.0.0", "Computes a set difference"),
     write("sdiffstore", -3, sdiffstore)
-        .flags("denyoom stores_result")
+        .flags("denyoom")
         .across(Across::Difference)
         .keys(&[key(1, "OW update"), keys(2, -1, 1, "RO access")])
         .usage("destination key [key ...]")

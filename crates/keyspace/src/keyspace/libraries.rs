@@ -126,11 +126,11 @@ mod tests {
     fn a_description_gives_the_functions_without_compiling() {
         let source = b"#!lua name=l\nredis.register_function('a', function() end)\n\
             redis.register_function{function_name='b', callback=function() end, flags={'no-writes', 'no-cluster'}, description=''}";
-        let loaded = StoredLibrary::load(RedisVersion::V7_4, source).unwrap();
+        let loaded = StoredLibrary::load(RedisVersion::V8_6, source).unwrap();
         assert_eq!(loaded.description(), b"\x05\x01l\x01a\x01\x00\x01b\x01\x29");
         let described = StoredLibrary::described(source, &loaded.description()).unwrap();
         assert_eq!((&described.name, &described.functions), (&loaded.name, &loaded.functions));
-        assert_eq!(compile(RedisVersion::V7_4, &described.source).unwrap().functions(), loaded.functions);
+        assert_eq!(compile(RedisVersion::V8_6, &described.source).unwrap().functions(), loaded.functions);
         assert!(StoredLibrary::described(source, b"\x02\x01l\x01a").is_none());
     }
 }

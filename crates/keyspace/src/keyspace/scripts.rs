@@ -117,13 +117,7 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, CompileError>) -> Resu
 impl Scripts {
     /// The version of Redis that scripts see. Those in logs of level 1 must see what they saw when they were written.
     pub(crate) fn version(&self) -> RedisVersion {
-        if self.level.supports(Feature::Redis86) {
-            RedisVersion::V8_6
-        } else if self.level.supports(Feature::RedisVersion74) {
-            RedisVersion::V7_4
-        } else {
-            RedisVersion::V7_0
-        }
+        if self.level.supports(Feature::CurrentInterpreter) { RedisVersion::V8_6 } else { RedisVersion::V7_0 }
     }
 
     /// The compiled script with this name, if the shard knows it.

@@ -1,7 +1,7 @@
 //! Converts payloads between the formats of feature levels 2 and 3, for a peer that has only one of them.
 
 use super::input::Input;
-use super::module::{self, ModuleId};
+use super::module::ModuleId;
 use super::{
     DumpFormat, HASH_DEADLINES_LISTPACK, HASH_DEADLINES_REDIS, SeriesHead, dump, read_len, restore, series,
 };
@@ -12,13 +12,10 @@ fn newest_rules(hash_seed: [u8; 16]) -> Rules {
     Rules { level: FEATURE_LEVEL, ..Rules::new(hash_seed) }
 }
 
-/// A hash with field TTLs in the format of Valkey 9, or a series in the native one. Level 2 reads both. `None` for any other payload.
+/// A hash with field TTLs in the format of Valkey 9. `None` for any other payload.
 pub fn fallback_payload(payload: &[u8], hash_seed: [u8; 16]) -> Option<Vec<u8>> {
-    let (&kind, mut value) = payload.split_first()?;
-    match kind {
-        HASH_DEADLINES_REDIS | HASH_DEADLINES_LISTPACK => {}
-        module::KIND if ModuleId(read_len(&mut value)?.number()).is_series() => {}
-        _ => return None,
+    if !matches!(*payload.first()?, HASH_DEADLINES_REDIS | HASH_DEADLINES_LISTPACK) {
+        return None;
     }
     let rules = newest_rules(hash_seed);
     let (form, data) = restore(payload, &rules, u64::MAX).ok()?;

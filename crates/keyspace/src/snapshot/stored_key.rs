@@ -63,16 +63,6 @@ impl StoredKey<'_> {
         self.series()?.source.as_deref()
     }
 
-    /// Whether RESTORE rejects the [dump](Self::dump) below feature level 3.
-    pub fn needs_level_3(&self) -> bool {
-        match self.value() {
-            ValueRef::Series(series) => series.has_running_rules(),
-            ValueRef::Stream(stream) => !stream.idempotency().is_unused() || stream.entries.has_empty_block(),
-            ValueRef::Module(_) => true,
-            _ => false,
-        }
-    }
-
     /// Whether retention may have removed samples from a compaction rule's open bucket, or from a range that is within the retention again.
     /// [`rebuild`](Self::rebuild) would lose that state.
     pub fn has_trimmed_bucket(&self) -> bool {

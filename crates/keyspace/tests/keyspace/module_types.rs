@@ -157,7 +157,7 @@ fn backups_and_migrations_keep_the_exact_state_of_small_and_large_values() {
     let [mut restored, mut rebuilt, mut migrated] = [(); 3].map(|()| Bare::new());
     let mut slots = Vec::new();
     visit_stored(&origin, |key| {
-        assert!(key.needs_level_3() && key.module_kind().is_some());
+        assert!(key.module_kind().is_some());
         slots.push(key.slot);
         restored.run(&[b"RESTORE", key.name, b"0", &key.dump()]);
         let Ok(()) = key.rebuild::<Infallible>(key.name, 0, &mut |words| {

@@ -19,7 +19,7 @@ const MEANINGS = new Map([
   ["BUSY", "a script is running too long"],
   ["CLIENT MAINT_NOTIFICATIONS", PROBE],
   ["CLUSTERDOWN", "the shard has no leader"],
-  ["CROSSSLOT", "the keys are in different slots; add a database number, such as /1, to the URL (an upgraded cluster needs `kvorum cluster enable-databases` first), or run `CONFIG SET cross-slot yes`"],
+  ["CROSSSLOT", "the keys are in different slots; add a database number, such as /1, to the URL (an upgraded cluster needs `kvorum cluster upgrade --finish` first), or run `CONFIG SET cross-slot yes`"],
   ["ERR", "mostly invalid arguments or unknown commands"],
   ["ERR (feature probe)", PROBE],
   ["MISCONF", "the disk is full"],

@@ -56,7 +56,7 @@ struct ConsoleRequest {
     /// It wants slow commands, clients and keys instead. This needs no password, because on the same port all
     /// data can be read.
     details: bool,
-    /// It wants only this. Servers before 0.3 ignore the field.
+    /// It wants only this.
     #[serde(deserialize_with = "crate::json::or_default")]
     topic: Option<Topic>,
     /// The name of the span whose slow commands it wants; without one, those in SLOWLOG.

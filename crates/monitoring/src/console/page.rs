@@ -147,7 +147,7 @@ impl Console {
             redundancy::problems(&missing, &servers, &peer),
             redundancy::blocked_leaves(&self.node.blocked_leaves(), &peer),
             Vec::from_iter(crate::health::placement::too_few_shards(&view.topology, &peer)),
-            Vec::from_iter(machine::clocks_ahead(&self.node.clocks_ahead_ms(), view.topology.level, &peer)),
+            Vec::from_iter(machine::clocks_ahead(&self.node.clocks_ahead_ms(), &peer)),
         ]
         .concat();
         let scene = Observations {
@@ -155,7 +155,7 @@ impl Console {
             servers: &servers,
             shards: &shards,
             hold_ms,
-            recovery: InPlaceRecovery::of(&view.topology, &missing),
+            recovery: InPlaceRecovery::of(&missing),
             stopped: &stopped,
             crowded,
             import,

@@ -10,7 +10,7 @@ use crate::health::overview::{LongReadReport, PortReport, ReplicaReport, Report}
 use crate::history::{History, Span};
 use crate::import;
 use crate::jobs::migrations::FinishedMigration;
-use kvorum_cluster::{Feature, FeatureLevel, Mode, SettingValue, ShardId};
+use kvorum_cluster::{Feature, FeatureLevel, Mode, ShardId};
 use kvorum_frontend::{OomCause, PortStatus, process_start, wall_time};
 use std::time::Duration;
 
@@ -68,11 +68,7 @@ impl Console {
                 .filter_map(|port| port.oom_age(cause));
             Some((cause, millis(ages.min()?)))
         });
-        let mut server = self.status.snapshot();
-        if !self.node.view().is_some_and(|view| view.topology.level.supports(Feature::Redis86)) {
-            // A peer of an earlier version could not read the report.
-            server.cluster_values.retain(|_, value| matches!(value, SettingValue::Number(_)));
-        }
+        let server = self.status.snapshot();
         let keeps_order = self.node.view().is_some_and(|view| {
             view.topology.mode == Mode::Cluster && view.topology.level.supports(Feature::PreparedRounds)
         });

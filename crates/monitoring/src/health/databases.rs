@@ -36,8 +36,11 @@ impl CrossSlotWatch {
 /// Advice about rejected commands. `peer` is the address of a server for `kvorum cluster`.
 pub(crate) fn clients(topology: &Topology, reports: &BTreeMap<u64, Report>, peer: &str) -> Vec<Found> {
     let enable = (topology.mode == Mode::Cluster && !topology.has_pinned_databases()).then(|| {
-        let command = format!("kvorum cluster enable-databases --server {peer}");
-        remedy("This cluster has only database 0. Add databases 1 to 15:", Some(command))
+        let command = format!("kvorum cluster upgrade --finish --server {peer}");
+        remedy(
+            "This cluster has only database 0. Finishing the upgrade adds databases 1 to 15:",
+            Some(command),
+        )
     });
     let select = reports.values().find_map(|report| report.rejected_select.as_deref());
     let mut all = Vec::from_iter(select.map(|client| rejected_select(client, enable.clone())));
@@ -52,8 +55,7 @@ fn rejected_select(client: &str, enable: Option<Remedy>) -> Found {
         "The client ({client}) may have ignored the error. Its data commands fail until a SELECT succeeds; with \
          endpoint-strict-select off, they use another database instead."
     );
-    let range = "Configure a database from 0 to 15 in the client, and allow its user +select. In cluster mode, a proxy \
-                 of version 0.3 has only database 0.";
+    let range = "Configure a database from 0 to 15 in the client, and allow its user +select.";
     let remedies = vec![enable.unwrap_or_else(|| remedy(range, None))];
     let title = "A client's SELECT was rejected".to_owned();
     found(ProblemKind::SelectRejected, Level::Advice, title, None, means, remedies)

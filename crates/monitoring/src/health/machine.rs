@@ -6,7 +6,7 @@ use super::problems::{Found, Level, found, remedy};
 use super::quorum::lacks_majority;
 use crate::events::incidents::several;
 use crate::samples::{STEP_MS, Sample, percentile_ms};
-use kvorum_cluster::{Feature, FeatureLevel, ShardId};
+use kvorum_cluster::ShardId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Far more than the error of a clock reading, which is one round trip.
@@ -75,25 +75,18 @@ fn clock(server: &ServerRow) -> Found {
 }
 
 /// The problem of shards whose clocks are this many milliseconds ahead. `peer` is the address for the remedy.
-pub(crate) fn clocks_ahead(ahead_ms: &BTreeMap<ShardId, u64>, level: u16, peer: &str) -> Option<Found> {
+pub(crate) fn clocks_ahead(ahead_ms: &BTreeMap<ShardId, u64>, peer: &str) -> Option<Found> {
     let (shard, most_ms) = ahead_ms.iter().max_by_key(|(_, ms)| **ms)?;
     let means = format!(
         "The servers' clocks were set back, and a shard's clock cannot follow. Shard {shard} is {} s ahead. Absolute \
          TTLs and imports are rejected, and new stream IDs and timestamps are in the future. Relative TTLs work.",
         most_ms / 1000
     );
-    let mut remedies =
-        vec![remedy("If the servers' clocks are wrong now, synchronize them. Nothing else is needed.", None)];
-    if !level.supports(Feature::ClockOffset) {
-        remedies.push(remedy(
-            "A correction needs a finished upgrade.",
-            Some(format!("kvorum cluster upgrade --finish --server {peer}")),
-        ));
-    }
-    remedies.push(remedy(
-        "If they are right, correct the shard clocks.",
-        Some(format!("kvorum cluster correct-clock --server {peer}")),
-    ));
+    let correction = format!("kvorum cluster correct-clock --server {peer}");
+    let remedies = vec![
+        remedy("If the servers' clocks are wrong now, synchronize them. Nothing else is needed.", None),
+        remedy("If they are right, correct the shard clocks.", Some(correction)),
+    ];
     Some(found(
         ProblemKind::ShardClockAhead,
         Level::Risk,

@@ -39,7 +39,7 @@ pub(crate) struct Report {
     pub(crate) memory_bytes: u64,
     /// Whether hardly any memory is left for it.
     pub(crate) memory_short: bool,
-    /// Where its memory goes; `None` before version 0.3.
+    /// Where its memory goes.
     pub(crate) memory: Option<MemoryReport>,
     /// How long ago it last rejected a command for each cause, in milliseconds.
     pub(crate) rejected_ms: BTreeMap<OomCause, u64>,
@@ -78,9 +78,9 @@ pub(crate) struct Report {
     pub(crate) endpoint: Option<PortReport>,
     /// Its Sentinel port.
     pub(crate) sentinel: Option<PortReport>,
-    /// The values that its own sources give to settings of the whole cluster; `None` from version 0.1.
+    /// The values that its own sources give to settings of the whole cluster.
     pub(crate) settings: Option<SettingValues>,
-    /// The first digits of a hash of its own `requirepass`, or none; `None` from version 0.1.
+    /// The first digits of a hash of its own `requirepass`, or none.
     pub(crate) password_mark: Option<String>,
     /// The problems of its certificates.
     pub(crate) tls_problems: Vec<Problem>,
@@ -90,7 +90,7 @@ pub(crate) struct Report {
     pub(crate) claimed_by: Option<String>,
     /// Whether it runs with the setting `standalone`.
     pub(crate) standalone: bool,
-    /// The command that starts it again; `None` from version 0.1.
+    /// The command that starts it again.
     pub(crate) start_command: Option<String>,
     /// See [`has_importer`](crate::import::has_importer).
     pub(crate) has_importer: Option<bool>,
@@ -139,8 +139,7 @@ pub(crate) struct Report {
 /// A client port.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct PortReport {
-    /// Its distance from the base port; `None` for the Sentinel port and the endpoint, and from
-    /// version 0.1, where it is the number of the shard.
+    /// Its distance from the base port; `None` for the Sentinel port and the endpoint.
     #[serde(default)]
     pub(crate) offset: Option<u16>,
     /// Client connections.
@@ -174,7 +173,7 @@ pub(crate) struct ReplicaReport {
     pub(crate) status: ReplicaStatus,
     /// Whether it leads and serves, with a majority behind it.
     pub(crate) serves: bool,
-    /// Its data; `None` for the meta group, and from version 0.1.
+    /// Its data; `None` for the meta group.
     pub(crate) data: Option<Occupancy>,
     /// Bytes of the keys that are moving to it.
     #[serde(default)]

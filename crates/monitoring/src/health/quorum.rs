@@ -4,7 +4,7 @@ use super::kind::ProblemKind;
 use super::overview::{ReplicaRow, ShardRow};
 use super::problems::{Found, Level, Observations, Remedy, found, remedy, restart_remedy};
 use crate::events::incidents::several;
-use kvorum_cluster::{Feature, FeatureLevel, Shortage, ShortageCause, Topology};
+use kvorum_cluster::{Shortage, ShortageCause};
 use std::collections::BTreeSet;
 
 /// Whether `kvorum cluster recover-shard` can run.
@@ -12,14 +12,11 @@ use std::collections::BTreeSet;
 pub(crate) enum InPlaceRecovery {
     Possible,
     NoMetaMajority,
-    NeedsUpgrade,
 }
 
 impl InPlaceRecovery {
-    pub(crate) fn of(topology: &Topology, shortages: &[Shortage]) -> InPlaceRecovery {
-        if !topology.level.supports(Feature::ShardRecovery) {
-            InPlaceRecovery::NeedsUpgrade
-        } else if shortages.iter().any(|shortage| shortage.cause == ShortageCause::NoMajority) {
+    pub(crate) fn of(shortages: &[Shortage]) -> InPlaceRecovery {
+        if shortages.iter().any(|shortage| shortage.cause == ShortageCause::NoMajority) {
             InPlaceRecovery::NoMetaMajority
         } else {
             InPlaceRecovery::Possible

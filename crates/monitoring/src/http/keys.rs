@@ -7,7 +7,6 @@ use crate::key_browser::{self, BrowseError, BrowseQuery, Login, QueryError, User
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response, StatusCode};
-use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_resp::client::ErrorCode;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -62,9 +61,6 @@ async fn browse(route: Route, query: &str, login: &Login, console: &Console) -> 
     let query = BrowseQuery::parse(query)?;
     let _permit = SESSIONS.acquire().await;
     let view = console.node.view().filter(|_| !console.node.is_removed()).ok_or(BrowseError::NoCluster)?;
-    if !view.topology.level.supports(Feature::Sessions) {
-        return Err(BrowseError::NeedsUpgrade);
-    }
     // A rejected SELECT would be reported as a problem of the cluster.
     if query.db >= view.topology.databases {
         return Err(QueryError::NoSuchDatabase.into());

@@ -10,8 +10,6 @@ pub(crate) enum BrowseError {
     Query(#[from] QueryError),
     #[error("This server is not a member of a cluster.")]
     NoCluster,
-    #[error("The key browser needs feature level 3. Run `kvorum cluster upgrade --finish`.")]
-    NeedsUpgrade,
     #[error("The key does not exist. It may have expired or been deleted.")]
     NoSuchKey,
     #[error("This server cannot show values of type {0}.")]

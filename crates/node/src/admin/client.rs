@@ -5,7 +5,6 @@ use super::{CALL_TIMEOUT, CreateCluster, Created};
 use crate::admin::status::{ClusterStatus, Description};
 use crate::control::endpoint::endpoint;
 use crate::control::proof::{AdminCredentials, Proof, Prover};
-use crate::control::version::Build;
 use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::leadership::timeline::TimelineEvent;
 use crate::local::config::NodeConfig;
@@ -16,7 +15,7 @@ use crate::recovery::{RecoveryCall, RecoveryPlan, RecoveryRequest, UploadChunk};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use kvorum_cluster::{BASE_LEVEL, ParseAddressError, ReplicaId, ServerId, ShardId};
+use kvorum_cluster::{ParseAddressError, ReplicaId, ServerId, ShardId};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::admin_client;
 use kvorum_proto::admin::change_request::Change;
@@ -149,18 +148,6 @@ impl AdminClient {
             })?;
             Ok(Description::from(reply.into_inner()))
         })
-    }
-
-    /// Like [`describe`](Self::describe), for a server that is new to the cluster and may run the first release.
-    pub(crate) async fn describe_new(&mut self) -> Result<Description, AdminError> {
-        let description = self.describe().await?;
-        if description.build.level == BASE_LEVEL
-            && let Err(status) = self.client.console(rpc::ConsoleRequest::default()).await
-            && status.code() == Code::Unimplemented
-        {
-            return Ok(Description { build: Build::first_release(), ..description });
-        }
-        Ok(description)
     }
 
     /// Creates a cluster of new servers, one of which must be this server. The shards elect their leaders after this returns.
@@ -409,14 +396,6 @@ impl AdminClient {
         Box::pin(self.ask_moves(MigrationRequest::Status { cancels }))
     }
 
-    /// Gives a cluster in cluster mode the databases 1 to 15, unless it has them. The shards serve them soon afterwards.
-    ///
-    /// # Errors
-    /// See [`AdminError`].
-    pub fn enable_databases(&mut self) -> BoxFuture<'_, Result<(), AdminError>> {
-        Box::pin(self.ask_moves(MigrationRequest::EnableDatabases))
-    }
-
     /// Turns standalone mode into cluster mode, whatever [`check_conversion`](Self::check_conversion) reports. The shard
     /// follows soon afterwards.
     ///
@@ -621,14 +600,6 @@ pub enum AdminError {
         /// The server's reason.
         reason: String,
     },
-    /// The server did not finish an upgrade, because the data would exceed a memory limit.
-    #[error("server {addr}: {reason}")]
-    OverLimit {
-        /// The server's peer address.
-        addr: String,
-        /// The server's reason.
-        reason: String,
-    },
     /// The outcome is unknown: the request may have taken effect.
     #[error("server {addr}: {reason}")]
     Indefinite {
@@ -654,7 +625,6 @@ impl AdminError {
         let reason = error.to_string();
         match error {
             ControlError::Indefinite(_) => AdminError::Indefinite { addr, reason },
-            ControlError::Rejected(Rejection::RemoteOverLimit(_)) => AdminError::OverLimit { addr, reason },
             error if error.is_transient() => AdminError::Interrupted { addr, reason },
             _ => AdminError::Rejected { addr, reason },
         }
@@ -669,7 +639,6 @@ impl From<AdminError> for ControlError {
             AdminError::Unreachable { .. } => ControlError::NotSent(error.to_string()),
             AdminError::Interrupted { .. } => Unavailable::Remote(error.to_string()).into(),
             AdminError::Rejected { .. } => Rejection::Remote(error.to_string()).into(),
-            AdminError::OverLimit { .. } => Rejection::RemoteOverLimit(error.to_string()).into(),
             AdminError::Indefinite { .. } => Indefinite::Remote(error.to_string()).into(),
         }
     }

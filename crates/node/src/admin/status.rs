@@ -4,9 +4,8 @@ use crate::control::version::{Build, level_from};
 use crate::local::access::members::{MemberPort, PeerPort};
 use crate::local::set_aside::FormerPlace;
 use crate::shard::databases::Databases;
-use kvorum_cluster::level::base_level;
 use kvorum_cluster::{
-    Address, BASE_LEVEL, Durability, Location, Mode, NewServer, ParseAddressError, ServerId, ServerState,
+    Address, Durability, Location, Mode, NewServer, ParseAddressError, ServerId, ServerState,
 };
 use kvorum_proto::admin as rpc;
 use serde::{Deserialize, Serialize};
@@ -95,7 +94,7 @@ impl From<rpc::DescribeReply> for Description {
             committed: here.committed,
             applied: here.applied,
             failed: Some(here.failed).filter(|failed| !failed.is_empty()),
-            level: level_from(here.level).max(BASE_LEVEL),
+            level: level_from(here.level),
             port_offset: here.port_offset.map(|offset| offset as u16),
         });
         Description {
@@ -201,7 +200,6 @@ pub struct ReplicaStatus {
     /// Why the replica stopped, or was not opened.
     pub failed: Option<String>,
     /// The feature level of its data.
-    #[serde(default = "base_level")]
     pub level: u16,
     /// Distance of its client port from its server's base port, if that is not the number of its shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -242,7 +240,6 @@ pub struct ClusterStatus {
     /// The number of replicas that each shard should have; `None` before Kvorum 0.4.
     pub wanted_replicas: Option<u16>,
     /// The active feature level.
-    #[serde(default = "base_level")]
     pub level: u16,
     /// Says that an upgrade is under way or waits to be finished.
     #[serde(default)]

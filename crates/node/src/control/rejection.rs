@@ -6,7 +6,7 @@ use kvorum_cluster::recount::OverLimit;
 use kvorum_cluster::spread::LeaveError;
 use kvorum_cluster::{
     MetaRefusal, ParseAddressError, ParseDurabilityError, ParseModeError, ReplicaId, ServerId, ShardId,
-    VersionOf, needs_upgrade,
+    UnservedLevel, VersionOf, needs_upgrade,
 };
 
 /// Why a request was rejected. It had no effect.
@@ -119,12 +119,17 @@ pub enum Rejection {
          `kvorum cluster remove --id {0}`"
     )]
     VersionUnknown(ServerId),
+    #[error(
+        "server {0} does not answer: start it with this version, or continue without it with \
+         `kvorum cluster upgrade --finish`"
+    )]
+    AbsentFromOldCluster(ServerId),
+    #[error(transparent)]
+    UnservedLevel(#[from] UnservedLevel),
     #[error("{0}. To proceed anyway, run `kvorum cluster upgrade --finish --allow-over-limit`")]
     OverLimit(OverLimit),
     #[error("{}", needs_upgrade(*level).trim_start_matches("ERR "))]
     NeedsUpgrade { level: u16 },
-    #[error("backup times are not recorded until the upgrade is finished")]
-    BackupTimesUnsupported,
     #[error("the clock of shard {0} is unknown; try again when the shard has a leader")]
     ClockUnknown(ShardId),
 
@@ -152,9 +157,6 @@ pub enum Rejection {
     /// The message of another server.
     #[error("{0}")]
     Remote(String),
-    /// The message of another server's [`Rejection::OverLimit`].
-    #[error("{0}")]
-    RemoteOverLimit(String),
 }
 
 impl Rejection {

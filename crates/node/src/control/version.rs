@@ -1,9 +1,13 @@
 //! The programs that the servers run, and which of them can work together. See `docs/upgrade/rolling.md`.
 //!
-//! Contract: two servers exchange Raft messages only if each knows the active level of the other. Both releases of
-//! Kvorum 0.1 report the same version and no level, so they are told apart by what they lack.
+//! Contract: two servers exchange Raft messages only if each knows the active level of the other, and a served level.
+//! Below the oldest served level, both must be able to raise it: one that served clients there would fail them whenever
+//! the other leads.
 
-use kvorum_cluster::{BASE_LEVEL, FEATURE_LEVEL, ServerId, Topology, VERSION, VersionOf};
+use kvorum_cluster::{
+    BASE_LEVEL, FEATURE_LEVEL, FeatureLevel, OLDEST_SERVED_LEVEL, ServerId, Topology, UnservedLevel, VERSION,
+    VersionOf,
+};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -17,7 +21,7 @@ pub struct Build {
     pub version: String,
     /// The commit that it was built from.
     pub commit: String,
-    /// The highest feature level that it knows; 0 for the first release, which works with no other.
+    /// The highest feature level that it knows.
     pub level: u16,
 }
 
@@ -27,30 +31,27 @@ impl Build {
         Build { version: VERSION.to_owned(), commit: commit.to_owned(), level: FEATURE_LEVEL }
     }
 
-    /// The first release. It sends no greeting, and has no console.
-    pub(crate) fn first_release() -> Build {
-        Build { version: "0.1.0".to_owned(), commit: "ae6f4dd".to_owned(), level: 0 }
-    }
-
-    /// The build that a server reports. The release of level 1 reports none.
+    /// The build that a server reports. Kvorum 0.1 reports none.
     pub(crate) fn reported(build: Option<rpc::Build>) -> Build {
         match build {
             Some(rpc::Build { version, commit, level }) => {
                 Build { version, commit, level: level_from(level) }
             }
-            None => Build { commit: "b194e70".to_owned(), level: BASE_LEVEL, ..Build::first_release() },
+            None => {
+                Build { version: "0.1".to_owned(), commit: "unknown commit".to_owned(), level: BASE_LEVEL }
+            }
         }
     }
 
     /// Checks that the server `name`, which runs this build, can be in a cluster of this active level, beside one that
-    /// runs `other`.
+    /// runs `other`. A cluster that is being created has no level yet.
     pub(crate) fn fits(
         &self,
         name: &str,
-        active: u16,
+        active: Option<u16>,
         other: &Build,
     ) -> Result<(), Box<IncompatibleVersion>> {
-        if self.level >= active {
+        if self.level >= lowest_build_for(active) {
             return Ok(());
         }
         Err(Box::new(IncompatibleVersion {
@@ -69,18 +70,31 @@ pub struct IncompatibleVersion {
     server: String,
     build: Build,
     other: Build,
-    active: u16,
+    active: Option<u16>,
 }
 
 impl IncompatibleVersion {
     fn remedy(&self) -> String {
-        let active = self.active;
-        if self.build.level == 0 {
-            "start it with a later version; `kvorum migrate` converts the directories of a stopped cluster"
-                .to_owned()
-        } else {
-            format!("the cluster is at level {active}, so start it with {} or later", VersionOf(active))
+        let version = VersionOf(lowest_build_for(self.active));
+        match self.active {
+            Some(active) if active.is_served() => {
+                format!("the cluster is at level {active}, so start it with {version} or later")
+            }
+            Some(active) => format!(
+                "a cluster at level {active} has no rolling upgrade, so stop all its servers, and start them with \
+                 {version} or later"
+            ),
+            None => format!("start it with {version} or later"),
         }
+    }
+}
+
+/// The level that every server of a cluster with this active level must know.
+fn lowest_build_for(active: Option<u16>) -> u16 {
+    match active {
+        Some(active) if active.is_served() => active,
+        Some(_) => OLDEST_SERVED_LEVEL + 1,
+        None => OLDEST_SERVED_LEVEL,
     }
 }
 
@@ -121,6 +135,9 @@ pub(crate) fn upgrade_notice(
     topology: &Topology,
     build_of: impl Fn(ServerId) -> Option<Build>,
 ) -> Option<String> {
+    if !topology.level.is_served() {
+        return Some(format!("An upgrade is in progress: {}", UnservedLevel(topology.level)));
+    }
     let levels: Vec<(ServerId, u16)> = topology
         .servers
         .keys()

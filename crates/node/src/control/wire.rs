@@ -1,8 +1,7 @@
 //! How a [`ControlError`] travels between servers. No other module of this crate parses an error message.
 //!
 //! Over gRPC, an error is the status `FAILED_PRECONDITION` with its message, and with its class in the
-//! metadata `kvorum-error`. Kvorum 0.1 and 0.2 neither send nor read the class. They match a few messages
-//! instead, which are therefore part of the protocol.
+//! metadata `kvorum-error`. A few errors are recognized by their messages, which are therefore part of the protocol.
 
 use super::{ControlError, Indefinite, LeaderTransferError, Rejection, Unavailable};
 use kvorum_raft::{LinkError, NoteError};
@@ -28,14 +27,12 @@ const FROZEN: [ControlError; 8] = [
 const CLASS_KEY: &str = "kvorum-error";
 const UNAVAILABLE: &str = "unavailable";
 const REJECTED: &str = "rejected";
-const OVER_LIMIT: &str = "over-limit";
 const INDEFINITE: &str = "indefinite";
 
 impl From<ControlError> for Status {
     fn from(error: ControlError) -> Status {
         let class = match &error {
             ControlError::Indefinite(_) => INDEFINITE,
-            ControlError::Rejected(Rejection::OverLimit(_) | Rejection::RemoteOverLimit(_)) => OVER_LIMIT,
             error if error.is_transient() => UNAVAILABLE,
             _ => REJECTED,
         };
@@ -77,10 +74,7 @@ fn decode(class: Option<&str>, message: String) -> ControlError {
     }
     match class {
         Some(REJECTED) => Rejection::Remote(message).into(),
-        Some(OVER_LIMIT) => Rejection::RemoteOverLimit(message).into(),
         Some(UNAVAILABLE) => Unavailable::Remote(message).into(),
-        None if message.starts_with(NO_LEADER) => Unavailable::Remote(message).into(),
-        // A released server reports a rejection and a lost proposal in the same way.
         _ => Indefinite::Remote(message).into(),
     }
 }
@@ -136,8 +130,6 @@ mod tests {
 
     #[test]
     fn the_class_survives_forwarding() {
-        let over_limit = Rejection::RemoteOverLimit("shard 0 would evict keys".to_owned());
-        assert_eq!(received(over_limit.clone()), over_limit.into());
         assert!(matches!(received(received(Rejection::LastReplica)), ControlError::Rejected(_)));
         assert!(matches!(received(received(ProposeError::Lost)), ControlError::Indefinite(_)));
         assert!(received(received(Unavailable::NoShardSize(ShardId(1)))).is_transient());
@@ -155,7 +147,6 @@ mod tests {
         let lost = from_released_server("the outcome of the proposal is unknown");
         assert!(matches!(lost, ControlError::Indefinite(_)));
         assert!(matches!(ControlError::from(&Status::unavailable(NO_LEADER)), ControlError::Indefinite(_)));
-        assert!(from_released_server("the meta group has no leader that answers: refused").is_transient());
         assert_eq!(ControlError::from(&Status::unimplemented("")), Rejection::Unsupported.into());
     }
 }

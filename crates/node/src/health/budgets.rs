@@ -4,13 +4,13 @@
 use crate::local::capacity::Capacity;
 use crate::local::views::Views;
 use crate::memory::budget::{
-    DataLimit, EVICTION_LAG_PART, MeasuredMemory, ServerMemory, ShardLimits, shard_limits, with_import_margin,
+    EVICTION_LAG_PART, MeasuredMemory, ServerMemory, ShardLimits, shard_limits, with_import_margin,
 };
 use crate::memory::staging;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
 use kvorum_cluster::recount::{NEW_LEVEL, OLD_LEVEL};
-use kvorum_cluster::{Feature, FeatureLevel, ServerId, ShardId, Topology};
+use kvorum_cluster::{ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ type Sizes = BTreeMap<ShardId, u64>;
 /// What a server announces about its memory.
 #[derive(Clone, Debug)]
 struct Announced {
-    limit: DataLimit,
+    limit: u64,
     measured: Option<MeasuredMemory>,
     staged: Sizes,
     is_migrating: bool,
@@ -30,8 +30,8 @@ struct Announced {
 
 impl Announced {
     /// The server, whose replicas had the sizes `there`. Those `here` are newer, if it lags or is down.
-    fn server(&self, there: &Sizes, here: &Sizes, level: u16) -> ServerMemory {
-        let limit = staging::limit_beside(self.limit.at(level), self.staged.values().sum());
+    fn server(&self, there: &Sizes, here: &Sizes) -> ServerMemory {
+        let limit = staging::limit_beside(self.limit, self.staged.values().sum());
         let mut server =
             ServerMemory::of(limit, there.iter().map(|(id, bytes)| *here.get(id).unwrap_or(bytes)));
         // Sizes from before and after a handover would count its slots twice.
@@ -43,14 +43,11 @@ impl Announced {
     }
 
     /// The part of the limit that is taken by the staged keys of migrations which must not evict keys.
-    fn borrowed(&self, topology: &Topology, level: u16) -> u64 {
-        let may_evict = |shard: ShardId| {
-            !level.supports(Feature::EvictingMigration)
-                || topology.moves.running_on(shard).is_some_and(|it| it.may_evict)
-        };
+    fn borrowed(&self, topology: &Topology) -> u64 {
+        let may_evict = |shard: ShardId| topology.moves.running_on(shard).is_some_and(|it| it.may_evict);
         let evicting =
             self.staged.iter().filter(|(shard, _)| may_evict(**shard)).map(|(_, bytes)| bytes).sum();
-        let beside = |staged| staging::limit_beside(self.limit.at(level), staged);
+        let beside = |staged| staging::limit_beside(self.limit, staged);
         beside(evicting) - beside(self.staged.values().sum())
     }
 }
@@ -92,7 +89,7 @@ impl Budgets {
         shards: Arc<Shards>,
         views: Arc<Views>,
         capacity: Arc<Capacity>,
-        limit: DataLimit,
+        limit: u64,
     ) -> Budgets {
         let own = Mutex::new(Announced { limit, measured: None, staged: Sizes::new(), is_migrating: false });
         Budgets { shards, views, capacity, own, others: Mutex::default() }
@@ -102,10 +99,7 @@ impl Budgets {
     pub(crate) fn learn(&self, server: ServerId, holdings: Option<&rpc::Holdings>) {
         let mut others = self.others.lock();
         let Some(holdings) = holdings else { return drop(others.remove(&server)) };
-        let limit = DataLimit {
-            allocated: holdings.allocated_memory.unwrap_or(holdings.memory),
-            legacy: holdings.memory,
-        };
+        let limit = holdings.memory.unwrap_or(u64::MAX);
         let measured =
             holdings.measured.map(|rpc::MeasuredMemory { data, capacity }| MeasuredMemory { data, capacity });
         let staged = from_wire(holdings.staged.clone());
@@ -138,7 +132,7 @@ impl Budgets {
     }
 
     /// Sets the limit for the data of this server.
-    pub(crate) fn set_data_memory(&self, limit: DataLimit) {
+    pub(crate) fn set_data_memory(&self, limit: u64) {
         let before = std::mem::replace(&mut self.own.lock().limit, limit);
         if before != limit {
             self.divide_memory();
@@ -151,16 +145,11 @@ impl Budgets {
         self.divide_memory();
     }
 
-    /// The cluster's feature level, which a shard may know before this server does.
-    fn level(&self) -> u16 {
-        self.shards.all().iter().map(Shard::level).fold(self.views.level(), u16::max)
-    }
-
     /// Whether staged keys have lowered the limit of this server to far below its data.
     pub(crate) fn is_overcommitted(&self) -> bool {
         let (own, sizes) = self.here();
-        let limit = own.limit.at(self.level());
-        let server = own.server(&sizes, &sizes, self.level());
+        let limit = own.limit;
+        let server = own.server(&sizes, &sizes);
         server.memory < limit && server.all.saturating_sub(server.memory) > limit / EVICTION_LAG_PART
     }
 
@@ -175,14 +164,14 @@ impl Budgets {
             .collect()
     }
 
-    /// How [`Feature::AllocatedSizes`] affects this server, and the shards that it leads.
+    /// How the accounting of allocated sizes affects this server, and the shards that it leads.
     pub(crate) fn recount(&self) -> rpc::Recount {
         let led = self.shards.led();
         let sizes = |level| {
             let size = |shard: &Shard| shard.with_keyspace(|keyspace| keyspace.used_memory_at(level));
             led.iter().map(|shard| (shard.id().0.into(), size(shard))).collect()
         };
-        let limit = self.own.lock().limit.allocated;
+        let limit = self.own.lock().limit;
         rpc::Recount { limit, old_sizes: sizes(OLD_LEVEL), new_sizes: sizes(NEW_LEVEL) }
     }
 
@@ -197,11 +186,10 @@ impl Budgets {
     pub(crate) fn holdings(&self) -> rpc::Holdings {
         let (Announced { limit, measured, staged, .. }, sizes) = self.here();
         rpc::Holdings {
-            memory: limit.legacy,
+            memory: Some(limit),
             shards: sizes.into_iter().map(|(id, bytes)| (id.0.into(), bytes)).collect(),
             staged: staged.into_iter().map(|(id, bytes)| (id.0.into(), bytes)).collect(),
             migrating: self.views.current().is_some_and(|view| !view.topology.moves.queue.is_empty()),
-            allocated_memory: Some(limit.allocated),
             measured: measured
                 .map(|MeasuredMemory { data, capacity }| rpc::MeasuredMemory { data, capacity }),
         }
@@ -209,10 +197,9 @@ impl Budgets {
 
     /// The memory for data and the replicas of each server that has announced them, and of this one.
     pub(super) fn of_servers(&self, me: Option<ServerId>) -> BTreeMap<ServerId, (u64, Sizes)> {
-        let level = self.level();
         let mut servers = self.others.lock().clone();
         servers.extend(me.map(|me| (me, self.here())));
-        servers.into_iter().map(|(id, (announced, sizes))| (id, (announced.limit.at(level), sizes))).collect()
+        servers.into_iter().map(|(id, (announced, sizes))| (id, (announced.limit, sizes))).collect()
     }
 
     /// Gives each replica here the limits for the entries that it proposes.
@@ -226,9 +213,8 @@ impl Budgets {
             .into_iter()
             .map(|shard| (shard.level(), shard.handovers().mark(), shard))
             .collect();
-        let level = self.level();
         let (mut own, mut sizes) = self.here();
-        reserve_for_loading(&mut sizes, &self.shards.opening_bytes(), own.limit.at(level));
+        reserve_for_loading(&mut sizes, &self.shards.opening_bytes(), own.limit);
         let view = self.views.current();
         if let Some(view) = &view {
             // The keys of a migration that has ended are about to be discarded. Nothing is evicted for them.
@@ -239,9 +225,9 @@ impl Budgets {
         let is_importing =
             view.as_ref().is_some_and(|view| kvorum_cluster::is_importing(&view.topology.settings));
         let server = |it: &Announced, there: &Sizes| {
-            let mut server = it.server(there, &sizes, level);
-            server.borrowed = view.as_ref().map_or(0, |view| it.borrowed(&view.topology, level));
-            if is_importing && level.supports(Feature::AllocatedSizes) {
+            let mut server = it.server(there, &sizes);
+            server.borrowed = view.as_ref().map_or(0, |view| it.borrowed(&view.topology));
+            if is_importing {
                 server.memory = with_import_margin(server.memory);
             }
             server
@@ -262,12 +248,7 @@ impl Budgets {
             let voters =
                 status.voters.iter().filter_map(|voter| others.get(&status.members.get(voter)?.server));
             let is_short = self.capacity.is_memory_short(|| Arc::clone(&status));
-            shard.limit_memory(ShardLimits {
-                is_short,
-                sized_at,
-                mark,
-                ..shard_limits(used, &here, voters, level)
-            });
+            shard.limit_memory(ShardLimits { is_short, sized_at, mark, ..shard_limits(used, &here, voters) });
         }
     }
 }
@@ -281,8 +262,8 @@ mod tests {
         let there = from_wire([(0, 2000), (1, 1000)]);
         for (bytes, limit) in [(100, 3200), (150, 3150)] {
             let staged = from_wire([(1, bytes)]);
-            let announced = Announced { limit: 3200.into(), measured: None, staged, is_migrating: true };
-            let server = announced.server(&there, &from_wire([(1, 1000 + bytes)]), 3);
+            let announced = Announced { limit: 3200, measured: None, staged, is_migrating: true };
+            let server = announced.server(&there, &from_wire([(1, 1000 + bytes)]));
             assert_eq!((server.memory, server.all), (limit, 3000));
         }
     }
@@ -296,9 +277,8 @@ mod tests {
 
     #[test]
     fn slots_that_migrated_while_a_server_was_down_count_once() {
-        let announced =
-            Announced { limit: 160.into(), measured: None, staged: Sizes::new(), is_migrating: false };
+        let announced = Announced { limit: 160, measured: None, staged: Sizes::new(), is_migrating: false };
         let there = caught_up(&from_wire([(0, 140), (1, 0)]), |id| (id.0 == 0).then_some(70));
-        assert_eq!(announced.server(&there, &from_wire([(1, 70)]), 3).all, 140);
+        assert_eq!(announced.server(&there, &from_wire([(1, 70)])).all, 140);
     }
 }

@@ -6,9 +6,8 @@
 use crate::health::budgets::Budgets;
 use crate::local::LocalServer;
 use crate::local::capacity::Resources;
-use crate::local::views::Views;
 use crate::memory::budget::utilization;
-use kvorum_cluster::{Feature, FeatureLevel, Replica, ServerId, Shard, ShardId, Stage, Topology};
+use kvorum_cluster::{Replica, ServerId, Shard, ShardId, Stage, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::wal::Wal;
 use parking_lot::Mutex;
@@ -26,7 +25,6 @@ const TOLERANCE: f64 = 0.01;
 pub(crate) struct Placement {
     pub(crate) local: Arc<LocalServer>,
     pub(crate) wal: Wal,
-    pub(crate) views: Arc<Views>,
     pub(crate) budgets: Arc<Budgets>,
     pub(crate) resources: Arc<Resources>,
     /// Free disk space of each other server; `None` while its disk or memory is exhausted.
@@ -69,10 +67,8 @@ impl Placement {
 
     /// What this server can hold while it has no replicas.
     pub(crate) fn free_capacity(&self) -> rpc::FreeCapacity {
-        let rpc::Holdings { memory, allocated_memory, .. } = self.budgets.holdings();
         rpc::FreeCapacity {
-            memory,
-            allocated_memory: allocated_memory.unwrap_or(memory),
+            memory: self.budgets.holdings().memory.unwrap_or(u64::MAX),
             disk: self.own_space(),
         }
     }
@@ -85,8 +81,7 @@ impl Placement {
         let me = self.local.identity().server_id;
         let mut all = self.space.lock().clone();
         all.extend(me.map(|me| (me, self.own_space())));
-        let evicts = self.views.evicts() && !self.views.level().supports(Feature::AllocatedSizes);
-        Usage { memory: self.budgets.of_servers(me), staged: self.budgets.staged(me), space: all, evicts }
+        Usage { memory: self.budgets.of_servers(me), staged: self.budgets.staged(me), space: all }
     }
 }
 
@@ -99,8 +94,6 @@ pub(crate) struct Usage {
     memory: BTreeMap<ServerId, (u64, BTreeMap<ShardId, u64>)>,
     staged: BTreeMap<ServerId, BTreeMap<ShardId, u64>>,
     pub(crate) space: BTreeMap<ServerId, Option<u64>>,
-    /// Whether the lower limit of a cache below level 3 applies.
-    pub(crate) evicts: bool,
 }
 
 impl Usage {
@@ -147,7 +140,7 @@ impl Usage {
         let shards = topology.replicas_on(server).map(|(other, _)| other).chain(added);
         let size = |shard: &Shard| self.size(topology, shard) + self.staged(server, shard.id);
         let sizes: Vec<u64> = shards.map(size).collect();
-        self.memory.get(&server).map_or(0.0, |(memory, _)| utilization(*memory, &sizes, self.evicts))
+        self.memory.get(&server).map_or(0.0, |(memory, _)| utilization(*memory, &sizes))
     }
 
     /// The first replica of `old` that does not fit on an empty successor with this data limit and free disk space.
@@ -165,8 +158,8 @@ impl Usage {
             let size = self.size(topology, shard);
             sizes.push(size);
             let needed_disk = sizes.iter().copied().fold(size, u64::saturating_add);
-            let fits_in_memory = is_no_smaller
-                || self.allows_utilization(topology, shard, utilization(limit, &sizes, self.evicts));
+            let fits_in_memory =
+                is_no_smaller || self.allows_utilization(topology, shard, utilization(limit, &sizes));
             if !fits_in_memory || free_disk.is_none_or(|free| free < needed_disk) {
                 return Some((shard, replica));
             }
@@ -185,7 +178,6 @@ impl Usage {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::memory::budget::legacy_cache_limit;
     use kvorum_cluster::{
         Create, Durability, FEATURE_LEVEL, MetaCommand, MetaMachine, Mode, NewServer, ServerState,
     };
@@ -213,7 +205,7 @@ pub(crate) mod tests {
         let topology = Topology::clone(&meta.topology().unwrap());
         let sizes: BTreeMap<_, _> = (0..).map(ShardId).zip(sizes.iter().copied()).collect();
         let memory = topology.servers.keys().map(|id| (*id, (LIMIT, sizes.clone()))).collect();
-        (topology, Usage { memory, staged: BTreeMap::new(), space: BTreeMap::new(), evicts: false })
+        (topology, Usage { memory, staged: BTreeMap::new(), space: BTreeMap::new() })
     }
 
     /// The last server that has no replica of the first shard.
@@ -227,15 +219,12 @@ pub(crate) mod tests {
 
     #[test]
     fn no_cache_shrinks_for_a_replica_even_when_a_server_leaves() {
-        for (limit, evicts) in [(LIMIT, false), (legacy_cache_limit(LIMIT, &[1; 4]), true)] {
-            for (percent, expected) in [(22, true), (23, false), (33, false)] {
-                let (topology, mut usage) = cluster(4, 3, &[limit * percent / 100; 4]);
-                usage.evicts = evicts;
-                let server = topology.shards[0].replicas[0].server;
-                let leave = MetaCommand::SetTenure { server, tenure: ServerState::Leaving };
-                let leaving = leave.applied_to(&topology).unwrap().unwrap();
-                assert_eq!([fits(&topology, &usage), fits(&leaving, &usage)], [expected; 2], "{percent} %");
-            }
+        for (percent, expected) in [(22, true), (23, false), (33, false)] {
+            let (topology, usage) = cluster(4, 3, &[LIMIT * percent / 100; 4]);
+            let server = topology.shards[0].replicas[0].server;
+            let leave = MetaCommand::SetTenure { server, tenure: ServerState::Leaving };
+            let leaving = leave.applied_to(&topology).unwrap().unwrap();
+            assert_eq!([fits(&topology, &usage), fits(&leaving, &usage)], [expected; 2], "{percent} %");
         }
     }
 

@@ -5,7 +5,7 @@ use crate::local::views::Views;
 use crate::local::{LocalServer, REMOVED};
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
-use kvorum_cluster::{ServerId, ServerState, Stage, Topology, View, spread};
+use kvorum_cluster::{FeatureLevel, ServerId, ServerState, Stage, Topology, View, spread};
 use kvorum_raft::wal::Wal;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -26,6 +26,8 @@ pub(crate) struct Readiness {
     pub(crate) versions: Mutex<BTreeMap<ServerId, u64>>,
     /// Set once, so that neither a change of the topology nor an election makes all servers unready together.
     pub(crate) caught_up: AtomicBool,
+    /// On the leader of the meta group: why the cluster stays below the oldest served level.
+    pub(crate) level_obstacle: Mutex<Option<String>>,
 }
 
 impl Readiness {
@@ -47,6 +49,11 @@ impl Readiness {
         };
         if view.outage.stopping.contains(&me) {
             return vec!["the server is shutting down".to_owned()];
+        }
+        if let Err(unserved) = views.check_served() {
+            let mut reasons = vec![unserved.to_string()];
+            reasons.extend(self.level_obstacle.lock().clone());
+            return reasons;
         }
         let loading = shards.loading();
         let shards = shards.by_id();
@@ -161,7 +168,7 @@ impl Shard {
         if status.leader.is_none() {
             return Some("no leader is known".to_owned());
         }
-        if !status.recovered || !self.is_configured() {
+        if !status.recovered || !self.is_configured() || !self.level().is_served() {
             return Some("its replica has not applied its log yet".to_owned());
         }
         if stage != Stage::Outgoing && !self.group().is_committed_voter() {

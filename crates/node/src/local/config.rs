@@ -3,7 +3,6 @@
 use crate::control::proof::{AdminCredentials, Proof};
 use crate::control::version::Build;
 use crate::local::access::PeerAccess;
-use crate::memory::budget::DataLimit;
 use crate::memory::defrag::Heap;
 use crate::memory::pool::PoolLimits;
 use kvorum_cluster::{Address, Location, Server};
@@ -116,7 +115,7 @@ pub struct NodeConfig {
     /// Writes whose packed form is larger go through the log in chunks of this many bytes: [`CHUNK_BYTES`].
     pub chunk_bytes: usize,
     /// Accounted bytes that the data of all replicas may take together. Default: no limit.
-    pub data_memory: DataLimit,
+    pub data_memory: u64,
     /// The first limits of the [memory pool](crate::Node::memory_pool). Default: none.
     pub pool_limits: PoolLimits,
     /// The heap that the server defragments. Default: none.
@@ -166,7 +165,7 @@ impl NodeConfig {
             follower_reads: FollowerReads::Fresh,
             stale_bound: Duration::from_secs(10),
             chunk_bytes: CHUNK_BYTES,
-            data_memory: u64::MAX.into(),
+            data_memory: u64::MAX,
             pool_limits: PoolLimits::NONE,
             heap: None,
             wal: WalConfig::default(),

@@ -4,7 +4,7 @@
 //! led the meta group, or knows as many recoveries as an informed server. Until then its replicas may follow a leader,
 //! but neither campaign nor vote: even a majority of a retired group serves nothing.
 
-use kvorum_cluster::{Feature, FeatureLevel, ReplicaId, ShardId, Topology};
+use kvorum_cluster::{ReplicaId, ShardId, Topology};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Whether this server may have missed a recovery.
@@ -49,9 +49,7 @@ pub(crate) enum FenceState {
 impl FenceState {
     /// Whether all elections of shards wait for the server to be informed.
     pub(crate) fn holds_elections(self, topology: &Topology) -> bool {
-        self == FenceState::Restarted
-            && topology.level.supports(Feature::ShardRecovery)
-            && topology.servers.len() > 1
+        self == FenceState::Restarted && topology.servers.len() > 1
     }
 
     /// Whether a replica on this server may campaign and vote.

@@ -3,8 +3,8 @@
 
 use crate::local::recovery_fence::RecoveryFence;
 use kvorum_cluster::{
-    BASE_LEVEL, Leaders, Liveness, MAX_MEMORY, MAX_MEMORY_POLICY, ReplicaId, ServerId, ShardId, Topology,
-    View,
+    BASE_LEVEL, FeatureLevel, Leaders, Liveness, MAX_MEMORY, MAX_MEMORY_POLICY, ReplicaId, ServerId, ShardId,
+    Topology, UnservedLevel, View,
 };
 use kvorum_keyspace::Policy;
 use kvorum_proto::admin::TopologyNote;
@@ -76,6 +76,12 @@ impl Views {
     /// The active level of the cluster, as far as this server knows it.
     pub(crate) fn level(&self) -> u16 {
         self.level.load(Ordering::Relaxed)
+    }
+
+    /// Fails while the cluster's level is too low to serve clients and operators.
+    pub(crate) fn check_served(&self) -> Result<(), UnservedLevel> {
+        let level = self.level();
+        if level.is_served() { Ok(()) } else { Err(UnservedLevel(level)) }
     }
 
     /// Whether the cluster's policy evicts. A shard learns that a moment later.

@@ -19,7 +19,7 @@ use crate::peer::liveness::{Peers, own_leadership};
 use crate::shard::Shard;
 use crate::shard::clock::WallClocks;
 use crate::shard::registry::Shards;
-use kvorum_cluster::{Feature, FeatureLevel, Leader, ReplicaId, ServerId, ShardId, Topology};
+use kvorum_cluster::{Leader, ReplicaId, ServerId, ShardId, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::Host;
 use kvorum_raft::wal::Wal;
@@ -82,10 +82,8 @@ impl Announcements {
             self.capacity.learn(me, self.resources.room(), self.local.now());
             self.shards.all().iter().for_each(Shard::record_lease);
             let Some(view) = views.borrow_and_update().clone() else { continue };
-            if view.topology.level.supports(Feature::ShortLeases) {
-                self.shards.all().iter().for_each(|shard| shard.group().shorten_promises());
-                self.shards.meta_group().inspect(|meta| meta.shorten_promises());
-            }
+            self.shards.all().iter().for_each(|shard| shard.group().shorten_promises());
+            self.shards.meta_group().inspect(|meta| meta.shorten_promises());
             if self.shards.meta_group().is_some_and(|meta| meta.status().borrow().ready) {
                 self.views.fence.mark_informed();
             }
@@ -165,7 +163,6 @@ impl Announcements {
             recoveries: self.recoveries(),
             from_server: me.0,
             cluster_id,
-            feature_level: self.local.config().build.level.into(),
             notes: Vec::new(),
             sentinel_port: Some(self.introductions.own_port()),
             server_hex: self.local.identity().server_hex,
@@ -257,7 +254,6 @@ impl Announcements {
         Ok(rpc::AnnounceReply {
             leaders: self.leaders(),
             recoveries: self.recoveries(),
-            feature_level: self.local.config().build.level.into(),
             notes: if request.notes.is_empty() { Vec::new() } else { self.divergence.notes() },
             sentinel_port: Some(introductions.own_port()),
             server_hex: self.local.identity().server_hex,

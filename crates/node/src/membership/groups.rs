@@ -12,7 +12,7 @@ use crate::meta::{STEP_TIMEOUT, TURN, members};
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
-use kvorum_cluster::{Feature, FeatureLevel, ShardId, Stage, Topology};
+use kvorum_cluster::{ShardId, Stage, Topology};
 use kvorum_proto::admin as rpc;
 use kvorum_raft::{Member, MembershipError};
 use std::collections::BTreeMap;
@@ -148,9 +148,6 @@ impl GroupMembers {
         let lists_removed = placed.members().any(|replica| {
             !known.contains_key(&replica.id.0) && (replica.stage.is_settled() || Some(replica.id.0) < highest)
         });
-        if !topology.level.supports(Feature::KeepReplica) {
-            return Ok(lists_removed);
-        }
         // Only the meta group knows whether a removal was cancelled. A replica that the group has removed
         // meanwhile still has its log and its vote, so it can join again.
         if !lists_removed && placed.replicas.iter().all(|replica| replica.stage != Stage::Outgoing) {

@@ -18,7 +18,6 @@ use crate::health::placement::Placement;
 use crate::local::LocalServer;
 use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
-use crate::memory::budget::DataLimit;
 use crate::meta::changes::MetaChanges;
 use crate::meta::serving::Serving;
 use crate::peer::liveness::Peers;
@@ -127,7 +126,7 @@ impl Rejoins {
             return request_rejoin(self.peers.rpc(), topology, server, (given_up, why)).await;
         }
         Build::reported(found.build.clone())
-            .fits("the server at its address", topology.level, &self.local.config().build)
+            .fits("the server at its address", Some(topology.level), &self.local.config().build)
             .map_err(Rejection::Version)?;
         if server.hex.as_ref() == Some(&found.server_hex) {
             let adopt = rpc::AdoptRequest {
@@ -189,11 +188,10 @@ impl Rejoins {
         successor: &rpc::DescribeReply,
     ) -> Option<Step> {
         let capacity = successor.capacity?;
-        let limit =
-            DataLimit { allocated: capacity.allocated_memory, legacy: capacity.memory }.at(topology.level);
         // Data that was set aside is deleted at the adoption, which frees the space that these replicas had.
         let free_disk = if successor.was.is_some() { Some(u64::MAX) } else { capacity.disk };
-        let (shard, replica) = self.placement.usage().first_excess(topology, old, limit, free_disk)?;
+        let (shard, replica) =
+            self.placement.usage().first_excess(topology, old, capacity.memory, free_disk)?;
         Some(spread::step_to_drop(topology, shard, replica))
     }
 }

@@ -25,9 +25,7 @@ use crate::meta::{STEP_TIMEOUT, TURN};
 use crate::moves::Moves;
 use crate::peer::liveness::Peers;
 use kvorum_cluster::spread::Step;
-use kvorum_cluster::{
-    Feature, FeatureLevel, SESSION_EXPIRY_MS, ServerId, ServerState, ShardId, Topology, spread,
-};
+use kvorum_cluster::{FeatureLevel, SESSION_EXPIRY_MS, ServerId, ServerState, ShardId, Topology, spread};
 use kvorum_raft::{Group, Member};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,6 +67,10 @@ impl ServerSteps {
             let topology = &view.topology;
             let outcome = async {
                 self.store_replica_count(topology).await?;
+                // After a full stop for an upgrade, servers are late, not lost.
+                if !topology.level.is_served() {
+                    return Ok(());
+                }
                 self.record_absences(topology, &mut down_since).await?;
                 // A change of the meta group that has to wait must not hold up the shards.
                 let members = self.drive_meta_members(&group, topology, me).await;
@@ -227,8 +229,7 @@ impl ServerSteps {
     async fn are_sessions_resolved(&self, shard: ShardId) -> bool {
         let now = self.local.now();
         let since = *self.drained_since.lock().entry(shard).or_insert(now);
-        !self.views.level().supports(Feature::Sessions)
-            || now.saturating_sub(since) >= Duration::from_millis(SESSION_EXPIRY_MS)
+        now.saturating_sub(since) >= Duration::from_millis(SESSION_EXPIRY_MS)
             || matches!(self.moves.has_unresolved_sessions(shard).await, Ok(false))
     }
 

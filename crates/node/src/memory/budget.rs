@@ -1,44 +1,11 @@
 //! Computes the memory limits of a shard from the limits of its servers and the sizes of their replicas. Pure:
 //! [`Budgets`](crate::health::budgets::Budgets) collects the inputs and passes the results to the shards.
 //!
-//! With [`Feature::AllocatedSizes`], a cache has the same limit as other data, and may exceed it briefly while eviction catches up. Below that
-//! level, accounted sizes are too low and servers may keep a full copy of a shard during a snapshot, so a cache evicts much earlier.
-
-use kvorum_cluster::{Feature, FeatureLevel};
-
-/// Resident bytes for each accounted one, while keys come and go. A server does not measure this, because resident memory does not fall when keys
-/// are evicted, and would make more of them go.
-const OVERHEAD: f64 = 2.0;
-/// Bytes that a server under full load needs beside its data, and an idle one does not: the end of the log, and the half-empty chunks of
-/// every slot, in both copies.
-const BUSY_BYTES: u64 = 64 << 20;
+//! A cache has the same limit as other data, and may exceed it briefly while eviction catches up.
 
 /// A cache may exceed its limit by this part of it, and at least by this many bytes, while eviction catches up.
 pub(crate) const EVICTION_LAG_PART: u64 = 16;
 const MIN_LAG_BYTES: u64 = 4 << 20;
-
-/// The accounted bytes that all replicas of a server may take together; `u64::MAX` for no limit.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DataLimit {
-    /// With [`Feature::AllocatedSizes`].
-    pub allocated: u64,
-    /// Below that level.
-    pub legacy: u64,
-}
-
-impl DataLimit {
-    /// The limit at a feature level.
-    pub fn at(self, level: u16) -> u64 {
-        if level.supports(Feature::AllocatedSizes) { self.allocated } else { self.legacy }
-    }
-}
-
-/// The same limit at every level.
-impl From<u64> for DataLimit {
-    fn from(bytes: u64) -> DataLimit {
-        DataLimit { allocated: bytes, legacy: bytes }
-    }
-}
 
 /// A measurement of a server's process, in accounted bytes. A cache evicts keys to stay within it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,8 +33,7 @@ pub(crate) struct ShardLimits {
     pub(crate) room: u64,
     /// The size at which keys are evicted.
     pub(crate) cache: u64,
-    /// How far a cache may exceed its limits while eviction catches up. 0 where `cache` is far below them instead,
-    /// or staged keys need that memory.
+    /// How far a cache may exceed its limits while eviction catches up. 0 where staged keys need that memory.
     pub(crate) lag: u64,
     /// The size up to which a cache grows at the expense of larger shards.
     pub(crate) even: u64,
@@ -109,13 +75,11 @@ pub(crate) fn shard_limits<'a>(
     used: u64,
     here: &'a ServerMemory,
     others: impl Iterator<Item = &'a ServerMemory> + Clone,
-    level: u16,
 ) -> ShardLimits {
     let servers = others.chain([here]);
     let least = |bytes: &dyn Fn(&ServerMemory) -> u64| servers.clone().map(bytes).fold(u64::MAX, u64::min);
-    let is_allocated = level.supports(Feature::AllocatedSizes);
     let for_cache = |server: &ServerMemory| {
-        let limit = if is_allocated { server.memory + server.borrowed } else { server.for_cache() };
+        let limit = server.memory + server.borrowed;
         let measured = server.measured.filter(|_| limit < u64::MAX);
         measured.map_or(limit, |measured| limit.min(measured.capacity_for(server.all.max(used))))
     };
@@ -125,7 +89,7 @@ pub(crate) fn shard_limits<'a>(
     // On a full server, a small cache grows towards an even share in steps, in which the larger shards shrink.
     // Otherwise the shard that was filled first would keep the memory.
     let even = least(&|server| for_cache(server) / server.replicas);
-    let may_lag = is_allocated && ceiling < u64::MAX && !servers.clone().any(ServerMemory::is_overdrawn);
+    let may_lag = ceiling < u64::MAX && !servers.clone().any(ServerMemory::is_overdrawn);
     let whole_lag = |server: &ServerMemory| {
         if may_lag { (server.memory / EVICTION_LAG_PART).max(MIN_LAG_BYTES) } else { 0 }
     };
@@ -133,11 +97,10 @@ pub(crate) fn shard_limits<'a>(
     let large = least(&whole_lag);
     let is_over =
         servers.clone().any(|server| server.all.saturating_sub(server.memory) > whole_lag(server) / 2);
-    let step = if is_allocated { lag } else { even / 4 };
     ShardLimits {
         ceiling,
         room,
-        cache: cache.max(even.min(used + step)),
+        cache: cache.max(even.min(used + lag)),
         lag,
         even,
         large,
@@ -153,7 +116,6 @@ pub(crate) struct ServerMemory {
     /// Staged keys have lowered `memory` by this much, and no key may be evicted for them.
     pub(crate) borrowed: u64,
     pub(crate) all: u64,
-    largest: u64,
     /// At least one, also on an empty server, because limits are divided by it.
     replicas: u64,
     pub(crate) measured: Option<MeasuredMemory>,
@@ -167,8 +129,7 @@ impl ServerMemory {
             borrowed: 0,
             replicas,
             measured: None,
-            all: sizes.clone().fold(0, u64::saturating_add),
-            largest: sizes.max().unwrap_or(0),
+            all: sizes.fold(0, u64::saturating_add),
         }
     }
 
@@ -176,25 +137,11 @@ impl ServerMemory {
     fn is_overdrawn(&self) -> bool {
         self.all.saturating_sub(self.memory).min(self.borrowed) > self.memory / EVICTION_LAG_PART
     }
-
-    /// The accounted bytes that its replicas may take together while keys are evicted, without [`Feature::AllocatedSizes`].
-    fn for_cache(&self) -> u64 {
-        let copy = self.largest.max(1) as f64 / self.all.max(1) as f64;
-        let memory = self.memory - (self.memory / 2).min(BUSY_BYTES);
-        if self.memory == u64::MAX { u64::MAX } else { (memory as f64 / OVERHEAD / (1.0 + copy)) as u64 }
-    }
 }
 
-/// The size at which a server with these replicas evicts keys, without [`Feature::AllocatedSizes`].
-pub(crate) fn legacy_cache_limit(memory: u64, sizes: &[u64]) -> u64 {
-    ServerMemory::of(memory, sizes.iter().copied()).for_cache()
-}
-
-/// The part of a server's limit that replicas of these sizes take. The limit of a cache is where it evicts.
-pub(crate) fn utilization(memory: u64, sizes: &[u64], is_cache: bool) -> f64 {
-    let server = ServerMemory::of(memory, sizes.iter().copied());
-    let limit = if is_cache { server.for_cache() } else { memory };
-    server.all as f64 / limit.max(1) as f64
+/// The part of a server's limit that replicas of these sizes take.
+pub(crate) fn utilization(memory: u64, sizes: &[u64]) -> f64 {
+    sizes.iter().copied().fold(0, u64::saturating_add) as f64 / memory.max(1) as f64
 }
 
 /// How large a shard of `used` bytes may be on a server with this much memory, whose replicas take `all` bytes together. When they take too
@@ -232,11 +179,10 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     #[test]
-    fn a_cache_has_the_limit_of_other_data_from_level_3_on() {
+    fn a_cache_has_the_limit_of_other_data() {
         let here = ServerMemory::of(320 * MB, [10 * MB].into_iter());
-        let at = |level| shard_limits(10 * MB, &here, [].iter(), level);
-        assert_eq!((at(3).ceiling, at(3).cache, at(3).lag), (320 * MB, 320 * MB, 20 * MB));
-        assert_eq!((at(2).ceiling, at(2).cache, at(2).lag), (320 * MB, 64 * MB, 0));
+        let limits = shard_limits(10 * MB, &here, [].iter());
+        assert_eq!((limits.ceiling, limits.cache, limits.lag), (320 * MB, 320 * MB, 20 * MB));
     }
 
     #[test]
@@ -244,17 +190,10 @@ mod tests {
         let here = ServerMemory::of(320 * MB, [300 * MB].into_iter());
         let cache = |data, capacity| {
             let follower = ServerMemory { measured: Some(MeasuredMemory { data, capacity }), ..here };
-            shard_limits(300 * MB, &here, [follower].iter(), 3).cache
+            shard_limits(300 * MB, &here, [follower].iter()).cache
         };
         assert_eq!(cache(300 * MB, 250 * MB), 250 * MB);
         assert_eq!(cache(0, 0), 300 * MB);
-    }
-
-    #[test]
-    fn a_legacy_cache_leaves_room_for_a_copy_of_its_largest_shard() {
-        let for_cache = |sizes: &[u64]| ServerMemory::of(2400, sizes.iter().copied()).for_cache();
-        assert_eq!([for_cache(&[]), for_cache(&[300]), for_cache(&[50, 50, 50, 50])], [300, 300, 480]);
-        assert_eq!(ServerMemory::of(u64::MAX, [5].into_iter()).for_cache(), u64::MAX);
     }
 
     #[test]

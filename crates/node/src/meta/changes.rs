@@ -9,8 +9,9 @@ use crate::local::LocalServer;
 use crate::local::access::members::{MemberPort, check_ports};
 use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
+use crate::meta::old_levels::Consent;
 use crate::meta::serving::Serving;
-use crate::meta::upgrade::{check_recount, report};
+use crate::meta::upgrade::report;
 use crate::meta::{STEP_TIMEOUT, group};
 use crate::peer::liveness::Peers;
 use crate::shard::registry::Shards;
@@ -108,13 +109,8 @@ impl MetaChanges {
     pub(crate) async fn change_settings(&self, settings: SettingValues) -> Result<(), ControlError> {
         let mut request = rpc::Settings::default();
         for (name, value) in settings.clone() {
-            let level = ClusterSetting::level_for(&name, &value);
             match value {
                 SettingValue::Number(number) => _ = request.values.insert(name, number),
-                // A leader of an earlier version would ignore the text, and report success.
-                SettingValue::Text(_) if level > self.views.level() => {
-                    return Err(Rejection::NeedsUpgrade { level }.into());
-                }
                 SettingValue::Text(text) => _ = request.texts.insert(name, text),
             }
         }
@@ -215,9 +211,7 @@ impl MetaChanges {
             _ => {}
         }
         if let Change::Rebalance(_) = change {
-            if topology.level.supports(Feature::AutomaticPlacement) {
-                self.change_topology(topology, &MetaCommand::ResetChoices).await?;
-            }
+            self.change_topology(topology, &MetaCommand::ResetChoices).await?;
             for server in topology.servers.values().filter(|server| server.tenure == ServerState::Settled) {
                 self.replace_tenure(server, ServerState::Settling).await?;
             }
@@ -266,11 +260,12 @@ impl MetaChanges {
         let command: MetaCommand = serde_json::from_slice(command).map_err(Rejection::malformed)?;
         let queued = match &command {
             MetaCommand::MoveSlots { transfers, .. } => transfers.len() as u64,
-            MetaCommand::AddShard { .. } | MetaCommand::CancelMoves { .. } | MetaCommand::EndMove { .. } => 0,
-            MetaCommand::CancelListedMoves { .. } if self.views.level().supports(Feature::Redis86) => 0,
-            MetaCommand::EnableDatabases if self.views.level().supports(Feature::PinnedDatabases) => 0,
-            MetaCommand::Convert if self.views.level().supports(Feature::Conversion) => 0,
-            MetaCommand::RecoverShards { .. } if self.views.level().supports(Feature::ShardRecovery) => 0,
+            MetaCommand::AddShard { .. }
+            | MetaCommand::CancelMoves { .. }
+            | MetaCommand::CancelListedMoves { .. }
+            | MetaCommand::EndMove { .. }
+            | MetaCommand::Convert
+            | MetaCommand::RecoverShards { .. } => 0,
             _ => return Err(Rejection::malformed("expected a resharding command").into()),
         };
         let _alone = self.alone.lock().await;
@@ -343,6 +338,11 @@ impl MetaChanges {
         topology: &Topology,
         request: rpc::FinishUpgrade,
     ) -> Result<(), ControlError> {
+        if !topology.level.is_served() {
+            let consent =
+                Consent { allows_absent_servers: true, allows_over_limit: request.allow_over_limit };
+            return self.raise_to_served_level(topology, consent).await;
+        }
         let asking = topology
             .servers
             .values()
@@ -355,20 +355,18 @@ impl MetaChanges {
             let build = oldest.build.clone();
             return Err(Rejection::NotUpgraded { server: oldest.server, build, level: newest }.into());
         }
-        let servers = topology.servers.keys().copied().collect();
-        let gains = |feature| level.supports(feature) && !topology.level.supports(feature);
-        if gains(Feature::AllocatedSizes) && !request.allow_over_limit {
-            check_recount(
-                topology,
-                &reports.iter().map(|report| (report.server, &report.recount)).collect(),
-            )?;
-        }
-        if gains(Feature::GuardedPeerPorts) {
+        if level.supports(Feature::GuardedPeerPorts) && !topology.level.supports(Feature::GuardedPeerPorts) {
             let ports = topology.servers.values().zip(&reports);
             let ports =
                 ports.map(|(server, report)| MemberPort { addr: server.peer_addr(), port: report.port });
             check_ports(self.local.config(), &Vec::from_iter(ports)).await?;
         }
+        self.raise_level(topology, level).await
+    }
+
+    /// On the leader of the meta group: raises the active level, unless a server has joined since `topology`.
+    pub(super) async fn raise_level(&self, topology: &Topology, level: u16) -> Result<(), ControlError> {
+        let servers = topology.servers.keys().copied().collect();
         // Older versions cannot read this entry, even if applying it is rejected. To keep rollback possible
         // after a failure, it is checked against the very topology that it will be applied to.
         let _exclusive = self.exclude_changes().await?;
@@ -441,6 +439,11 @@ impl MetaChanges {
         if command.applied_to(topology)?.is_none() {
             return Ok(());
         }
+        let level = command.feature_level();
+        if level > topology.level && !matches!(command, MetaCommand::RaiseLevel { .. }) {
+            self.views.check_served().map_err(Rejection::from)?;
+            return Err(Rejection::NeedsUpgrade { level }.into());
+        }
         group::propose(&group, command).await?;
         debug!(command = group::name(command), "proposed");
         Ok(())
@@ -507,14 +510,7 @@ fn command_for(
         }
         Change::Prefer(rpc::Prefer { shard, replica }) => {
             let (shard, replica) = named(shard, replica)?;
-            if topology.level.supports(Feature::AutomaticPlacement) {
-                MetaCommand::ChooseLeader { shard, replica }
-            } else {
-                MetaCommand::Prefer { shard, replica }
-            }
-        }
-        Change::LeaderZone(_) if !topology.level.supports(Feature::AutomaticPlacement) => {
-            return Err(Rejection::NeedsUpgrade { level: Feature::AutomaticPlacement.level() });
+            MetaCommand::ChooseLeader { shard, replica }
         }
         Change::LeaderZone(zone) => {
             MetaCommand::ChooseLeaderZone { zone: Some(zone).filter(|zone| !zone.is_empty()) }
@@ -536,9 +532,6 @@ fn command_for(
                 return Err(Rejection::MigrationInProgress);
             }
             MetaCommand::Set { settings }
-        }
-        Change::BackedUp(_) if !topology.level.supports(Feature::BackupTimes) => {
-            return Err(Rejection::BackupTimesUnsupported);
         }
         Change::BackedUp(rpc::BackedUp { at_ms, scheduled }) => MetaCommand::BackedUp { at_ms, scheduled },
         Change::Rebalance(_)

@@ -5,6 +5,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod group;
+pub(crate) mod old_levels;
 pub(crate) mod replacements;
 pub(crate) mod serving;
 pub(crate) mod upgrade;

@@ -5,15 +5,13 @@
 
 use crate::control::rpc::PeerRpc;
 use crate::control::version::Build;
-use crate::control::{ControlError, Rejection, Unavailable};
+use crate::control::{ControlError, Rejection};
 use crate::health::budgets::Budgets;
 use crate::local::LocalServer;
 use crate::local::access::members::PeerPort;
 use crate::local::views::Views;
-use kvorum_cluster::recount::{self, Recount};
-use kvorum_cluster::{BASE_LEVEL, MAX_MEMORY, Server, ServerId, Shard, Topology};
+use kvorum_cluster::{BASE_LEVEL, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
@@ -84,23 +82,4 @@ pub(super) async fn report(
         }),
         _ => Err(Rejection::VersionUnknown(id).into()),
     }
-}
-
-/// Checks that the new memory accounting evicts no key and rejects no write. `reports` has every server.
-pub(super) fn check_recount(
-    topology: &Topology,
-    reports: &BTreeMap<ServerId, &rpc::Recount>,
-) -> Result<(), ControlError> {
-    let size = |shard: &Shard| {
-        let id = u32::from(shard.id.0);
-        reports
-            .values()
-            .find_map(|it| Some(Recount { old: *it.old_sizes.get(&id)?, new: *it.new_sizes.get(&id)? }))
-    };
-    let is_limited = topology.setting(MAX_MEMORY) > 0 || reports.values().any(|it| it.limit < u64::MAX);
-    if let Some(shard) = topology.shards.iter().find(|shard| is_limited && size(shard).is_none()) {
-        return Err(Unavailable::NoShardSize(shard.id).into());
-    }
-    recount::check(topology, |shard| size(shard).unwrap_or_default(), |server| reports[&server].limit)
-        .map_err(|error| Rejection::OverLimit(error).into())
 }

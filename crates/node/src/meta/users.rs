@@ -5,9 +5,7 @@
 use super::changes::MetaChanges;
 use crate::control::{ControlError, Rejection, Unavailable};
 use crate::local::config::DOWN_AFTER;
-use kvorum_cluster::{
-    Feature, FeatureLevel, MetaCommand, MetaRefusal, Topology, UserChanges, UsersRefusal, View, needs_upgrade,
-};
+use kvorum_cluster::{MetaCommand, MetaRefusal, Topology, UserChanges, UsersRefusal, View};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use std::sync::Arc;
@@ -69,12 +67,9 @@ impl MetaChanges {
 
     /// Waits until this server has every change of users that was acknowledged before this call.
     pub(crate) async fn refresh_users(&self) -> Result<(), UsersError> {
-        if !self.views.level().supports(Feature::AclUsers) {
-            return Ok(());
-        }
         let deadline = Instant::now() + REFRESH_TIMEOUT;
         while Instant::now() < deadline {
-            // An empty change returns the leader's topology version, also in 0.2.0, and writes no entry.
+            // An empty change returns the leader's topology version, and writes no entry.
             if let Ok(reply) = self.change(Change::Users("{}".into())).await {
                 self.await_version(reply.version).await;
                 if self.views.current().is_some_and(|view| view.topology.version >= reply.version) {
@@ -94,6 +89,7 @@ impl MetaChanges {
             let group = self.shards.meta_group().ok_or(Rejection::NoCluster)?;
             group.read_index().await.map_err(Unavailable::MetaRead)?;
         }
+        let changes_nothing = changes.is_empty();
         let command = MetaCommand::SetUsers { changes };
         // One at a time, so that the topology after an entry shows the outcome of that entry.
         let _alone = self.alone.lock().await;
@@ -102,11 +98,10 @@ impl MetaChanges {
         let reply =
             |topology: &Topology| rpc::ChangeReply { version: topology.version, ..Default::default() };
         let before = topology()?;
-        if !before.level.supports(Feature::AclUsers) {
-            return Ok(rpc::ChangeReply {
-                refused: needs_upgrade(Feature::AclUsers.level()),
-                ..reply(&before)
-            });
+        if let Err(unserved) = self.views.check_served()
+            && !changes_nothing
+        {
+            return Ok(rpc::ChangeReply { refused: format!("LOADING {unserved}"), ..reply(&before) });
         }
         match command.applied_to(&before) {
             Err(MetaRefusal::Users(UsersRefusal::Outdated)) => {

@@ -9,7 +9,7 @@ use crate::peer::client_uses::{ClientUse, StandaloneFeature};
 use crate::shard::Shard;
 use bytes::Bytes;
 use futures::future::join_all;
-use kvorum_cluster::{Feature, FeatureLevel, MetaCommand, ServerId, Topology};
+use kvorum_cluster::{MetaCommand, ServerId, Topology};
 use kvorum_keyspace::command::series::{KeyPosition, find_cross_slot_rules};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl ConversionReport {
 
     /// Whether the conversion is rejected.
     pub fn has_obstacles(&self) -> bool {
-        self.rules.count > 0 || self.uses_of(StandaloneFeature::OldProxy).next().is_some()
+        self.rules.count > 0
     }
 }
 
@@ -103,9 +103,7 @@ impl Moves {
 
     fn convertible_topology(&self) -> Result<Arc<Topology>, ControlError> {
         let topology = Arc::clone(&self.view()?.topology);
-        if !topology.level.supports(Feature::Conversion) {
-            return Err(Rejection::NeedsUpgrade { level: Feature::Conversion.level() }.into());
-        }
+        self.views.check_served().map_err(Rejection::from)?;
         Ok(topology)
     }
 }

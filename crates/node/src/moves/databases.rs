@@ -1,16 +1,14 @@
 //! The requests of operators about pinned databases. Moving one is an ordinary migration of its home slot.
 
 use super::Moves;
-use crate::control::{ControlError, Rejection};
 use crate::shard::databases::Databases;
 use futures::future::join_all;
-use kvorum_cluster::{Feature, FeatureLevel, MetaCommand, Mode, SlotSet, Topology};
+use kvorum_cluster::{SlotSet, Topology};
 use kvorum_keyspace::pinned_databases;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
-use tracing::info;
 
 /// The sizes of a leader that answers later stay unknown.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,20 +26,5 @@ impl Moves {
             shards.into_iter().map(|shard| timeout(SIZES_TIMEOUT, self.fetch_databases(shard))).collect();
         let reported: Vec<_> = join_all(asking).await.into_iter().flatten().flatten().flatten().collect();
         Databases::of(topology, &reported)
-    }
-
-    /// Enables the pinned databases, and returns when the servers that are up know it. The shards follow on their own.
-    pub(super) async fn enable_databases(&self) -> Result<(), ControlError> {
-        let view = self.view()?;
-        if view.topology.mode == Mode::Standalone {
-            return Ok(());
-        }
-        if !view.topology.level.supports(Feature::PinnedDatabases) {
-            return Err(Rejection::NeedsUpgrade { level: Feature::PinnedDatabases.level() }.into());
-        }
-        info!(request = "enable-databases", "administrative request");
-        let reply = self.change(&MetaCommand::EnableDatabases).await?;
-        self.changes.await_everywhere(reply.version).await;
-        Ok(())
     }
 }

@@ -11,7 +11,7 @@ use crate::control::{NoRoom, Shortfall};
 use crate::shard::Shard;
 use crate::shard::clock::MAX_AHEAD_MS;
 use crate::shard::databases::Databases;
-use kvorum_cluster::{Feature, FeatureLevel, SlotMove, Topology};
+use kvorum_cluster::{SlotMove, Topology};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -74,9 +74,7 @@ impl Moves {
     pub(super) fn check_room(&self, source: &Shard, wanted: &SlotMove) -> Result<(), Shortfall> {
         let Some(view) = self.views.current() else { return Ok(()) };
         let topology = &view.topology;
-        // Earlier levels cannot record the operator's consent, so only the plan is checked.
-        let may_evict = wanted.may_evict || !topology.level.supports(Feature::EvictingMigration);
-        if may_evict && self.views.evicts() {
+        if wanted.may_evict && self.views.evicts() {
             return Ok(());
         }
         let bytes = source.with_keyspace(|keyspace| keyspace.totals_of(wanted.transfer.slots.iter()).bytes);

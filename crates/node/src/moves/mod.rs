@@ -71,8 +71,7 @@ pub struct Progress {
     pub copied: u64,
     /// Those of its slots.
     pub total: u64,
-    /// Bytes of the writes to copied slots that the target lacks. Kvorum 0.2 does not report them.
-    #[serde(default)]
+    /// Bytes of the writes to copied slots that the target lacks.
     pub backlog: u64,
 }
 

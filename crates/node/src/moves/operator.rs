@@ -9,9 +9,7 @@ use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
 use crate::shard::databases::Databases;
 use crate::shard::load::Load;
 use futures::future::{join_all, try_join_all};
-use kvorum_cluster::{
-    Feature, FeatureLevel, MAX_MEMORY, MetaCommand, ServerId, ShardId, SlotSet, Topology, Transfer,
-};
+use kvorum_cluster::{MAX_MEMORY, MetaCommand, ServerId, ShardId, SlotSet, Topology, Transfer};
 use kvorum_keyspace::SLOTS;
 use kvorum_proto::admin as rpc;
 use serde::{Deserialize, Serialize};
@@ -163,6 +161,7 @@ impl Moves {
 
     async fn plan_and_queue(self: &Arc<Self>, request: ReshardRequest) -> Result<ReshardPlan, ControlError> {
         let now = Arc::clone(&self.view()?.topology);
+        self.views.check_served().map_err(Rejection::from)?;
         check(&now, &request.reshard)?;
         let slots = measured_slots(&now, &request);
         let loads = &self.measure(&now, &slots, request.window()).await?;
@@ -174,7 +173,7 @@ impl Moves {
         let leaving = if let Reshard::RemoveShard(id) = request.reshard { Some(id) } else { None };
         let transfers: Vec<Transfer> = plan.moves.iter().map(|planned| planned.transfer.clone()).collect();
         let queues = !transfers.is_empty() || leaving.is_some();
-        let may_evict = request.allow_eviction && topology.level.supports(Feature::EvictingMigration);
+        let may_evict = request.allow_eviction;
         let bandwidth = request.bandwidth;
         let queue = MetaCommand::MoveSlots { transfers: transfers.clone(), bandwidth, leaving, may_evict };
         queue.applied_to(&topology)?;

@@ -14,7 +14,7 @@ use crate::shard::Shard;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
-use kvorum_cluster::{Feature, FeatureLevel, MoveState, Phase, SlotMove, Step};
+use kvorum_cluster::{MoveState, Phase, SlotMove, Step};
 use kvorum_keyspace::Keyspace;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -80,7 +80,6 @@ impl<'a> Pipeline<'a> {
         shard.with_outlet(Keyspace::begin_redo);
         moves.progress.lock().remove(&shard.id());
         let slots = wanted.transfer.slots.clone();
-        let max_pieces = if shard.level().supports(Feature::PipelinedMigration) { MAX_PIECES } else { 1 };
         Pipeline {
             moves,
             shard,
@@ -88,7 +87,7 @@ impl<'a> Pipeline<'a> {
             attempt,
             begin: Step::Begin { id: wanted.id, attempt, slots, settings: shard.settings() },
             confirmed: watch::Sender::default(),
-            window: Mutex::new(Window::new(max_pieces)),
+            window: Mutex::new(Window::new(MAX_PIECES)),
             throttle: Mutex::default(),
             memory: Mutex::new(BacklogMemory::new(moves.local.memory_pool())),
         }

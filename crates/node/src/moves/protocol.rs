@@ -28,7 +28,7 @@ pub(crate) enum MigrationRequest {
     /// To the target's leader, which returns a [`StepResponse`].
     Steps { shard: ShardId, steps: Vec<Step> },
     /// To a leader, which returns the keys, bytes and commands per second of each slot. `with_evictable` asks
-    /// for a fourth number, which Kvorum 0.2 neither sends nor reads.
+    /// for a fourth number.
     Loads {
         shard: ShardId,
         slots: SlotSet,
@@ -38,15 +38,13 @@ pub(crate) enum MigrationRequest {
     },
     /// To the source's leader, which returns the [`Progress`] of its migrations by ID.
     Progress { shard: ShardId },
-    /// To the leader of a shard without slots, which returns whether it has unresolved sessions. From level 3 on.
+    /// To the leader of a shard without slots, which returns whether it has unresolved sessions.
     Sessions { shard: ShardId },
-    /// To a leader, which returns the [`DatabaseStatus`] of each pinned database that it serves. From level 4 on.
+    /// To a leader, which returns the [`DatabaseStatus`] of each pinned database that it serves.
     Databases { shard: ShardId },
-    /// From an operator. Enables the pinned databases, and returns nothing.
-    EnableDatabases,
-    /// To any server, which returns the [`ClientUse`](crate::ClientUse)s that it has seen. From level 4 on.
+    /// To any server, which returns the [`ClientUse`](crate::ClientUse)s that it has seen.
     ClientUses,
-    /// To a leader, which returns some [`CrossSlotRules`](super::CrossSlotRules) and where to continue. From level 4 on.
+    /// To a leader, which returns some [`CrossSlotRules`](super::CrossSlotRules) and where to continue.
     CrossSlotRules { shard: ShardId, from: KeyPosition },
     /// From an operator. Returns the answer of the first shard's leader to `CrossSlotRules`.
     FindRules { from: KeyPosition },
@@ -191,7 +189,6 @@ impl Moves {
                     to_json(&leader.has_unresolved_sessions())
                 }
                 MigrationRequest::Databases { shard } => to_json(&led(shard)?.databases()),
-                MigrationRequest::EnableDatabases => to_json(&self.enable_databases().await?),
                 MigrationRequest::ClientUses => to_json(&self.console.client_uses()),
                 MigrationRequest::CrossSlotRules { shard, from } => {
                     to_json(&super::conversion::find_rules(&led(shard)?, from).await)

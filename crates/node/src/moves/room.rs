@@ -5,7 +5,7 @@
 
 use crate::control::{NoRoom, Shortfall};
 use crate::health::placement::Usage;
-use crate::memory::{budget, staging};
+use crate::memory::staging;
 use crate::shard::databases::Databases;
 use kvorum_cluster::{MAX_MEMORY, ServerId, ShardId, Topology, Transfer};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,20 +40,10 @@ impl<'a> Room<'a> {
 
     /// Checks the memory for moves of these sizes, one after the other.
     pub(super) fn check_memory(mut self, moves: &[(&Transfer, u64)]) -> Result<(), NoRoom> {
-        let excess =
-            |room: &Room<'_>, server| room.used(server).saturating_sub(room.legacy_cache_limit(server, 0));
-        let before: BTreeMap<_, _> =
-            self.topology.servers.keys().map(|id| (*id, excess(&self, *id))).collect();
         for &(transfer, bytes) in moves {
             self.check_move(transfer, bytes, &[])?;
             self.sizes.insert(transfer.source, self.size(transfer.source).saturating_sub(bytes));
             self.sizes.insert(transfer.target, self.size(transfer.target) + bytes);
-            for server in self.servers(transfer.target) {
-                let limit = self.legacy_cache_limit(server, bytes);
-                if self.used(server).saturating_sub(limit) > before[&server] {
-                    return Err(NoRoom::Memory { server, bytes: self.used(server), limit });
-                }
-            }
         }
         Ok(())
     }
@@ -118,16 +108,6 @@ impl<'a> Room<'a> {
         self.servers(shard).try_for_each(|server| self.free_disk(server, shard).map(drop))
     }
 
-    /// Below level 3, the limit of a cache falls when its largest shard grows. Otherwise `u64::MAX`.
-    fn legacy_cache_limit(&self, server: ServerId, staged: u64) -> u64 {
-        if !self.usage.evicts {
-            return u64::MAX;
-        }
-        let sizes: Vec<u64> =
-            self.topology.replicas_on(server).map(|(shard, _)| self.size(shard.id)).collect();
-        budget::legacy_cache_limit(staging::limit_beside(self.usage.limit(server), staged), &sizes)
-    }
-
     fn free_disk(&self, server: ServerId, shard: ShardId) -> Result<u64, NoRoom> {
         self.usage.free_disk(server).ok_or(NoRoom::Exhausted { server, shard })
     }
@@ -177,17 +157,6 @@ mod tests {
 
     fn transfer(source: u16, target: u16) -> Transfer {
         Transfer { slots: SlotSet::EMPTY, source: ShardId(source), target: ShardId(target) }
-    }
-
-    #[test]
-    fn a_full_cache_of_level_2_can_split_its_shards_but_not_merge_them() {
-        let half = budget::legacy_cache_limit(LIMIT, &[1, 1]) / 2;
-        let (topology, mut usage) = cluster(3, 3, &[half, half, 0]);
-        usage.evicts = true;
-        let check = |target| {
-            Room::new(&topology, &usage, BTreeMap::new()).check_memory(&[(&transfer(0, target), 100)])
-        };
-        assert_eq!([check(2).is_ok(), check(1).is_ok()], [true, false]);
     }
 
     #[test]

@@ -49,7 +49,8 @@ impl Moves {
                     self.finish(&wanted, Step::Activate { id, attempt, clock_ms }).await
                 }
                 Some(MoveState { phase: Phase::Undone(end), .. }) => self.record_end(&wanted, end).await,
-                _ if wanted.cancelled => undo(MoveEnd::Cancelled).await,
+                // The level cannot rise during a migration.
+                _ if wanted.cancelled || self.views.check_served().is_err() => undo(MoveEnd::Cancelled).await,
                 _ => {
                     let is_cancelled =
                         |topology: &Topology| topology.moves.queued(id).is_none_or(|it| it.cancelled);

@@ -42,7 +42,7 @@ impl Moves {
             timeout(REORDER_TIMEOUT, turn).await.map_err(|_| Unavailable::ChunkMissing)?;
             next = Some(PieceId { id, attempt, piece: piece.saturating_add(1) });
         }
-        // A source of Kvorum 0.2 does not watch the room of its target.
+        // The source checks the room too, but by announcements, which lag.
         if !data.is_empty() && self.budgets.is_overcommitted() {
             return Ok(StepResponse::Full(StepError::Full.to_string()));
         }

@@ -6,7 +6,6 @@ use crate::admin::backup::{self, Parts};
 use crate::admin::client::AdminClient;
 use crate::admin::status::{ClusterStatus, Description};
 use crate::control::rpc::PeerCall;
-use crate::control::version::Build;
 use crate::control::wire::to_u16;
 use crate::control::{ControlError, Indefinite, Rejection};
 use crate::data_dir::identity::{Membership, MetaMember, random_hex};
@@ -16,8 +15,8 @@ use crate::node::Node;
 use crate::node::status::{cluster_status, describe_members};
 use futures::future::BoxFuture;
 use kvorum_cluster::{
-    BASE_LEVEL, ClusterOrigin, Create, Durability, Feature, FeatureLevel, MetaCommand, MetaError,
-    MetaMachine, Mode, ServerId, ShardId, Topology,
+    ClusterOrigin, Create, Durability, Feature, FeatureLevel, MetaCommand, MetaError, MetaMachine, Mode,
+    ServerId, ShardId, Topology,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::admin_server::{Admin, AdminServer};
@@ -78,9 +77,9 @@ impl AdminService {
         let mut level = own.level;
         for (n, server) in (1..).zip(&request.servers) {
             let mut client = AdminClient::connect_by(&connector, &server.addr).await?;
-            let description = client.describe_new().await?;
+            let description = client.describe().await?;
             let name = format!("server {}", server.addr);
-            description.build.fits(&name, BASE_LEVEL, own).map_err(Rejection::Version)?;
+            description.build.fits(&name, None, own).map_err(Rejection::Version)?;
             level = level.min(description.build.level);
             ports.push(description.member_port());
             if let Some(other) = description.cluster_id {
@@ -117,21 +116,16 @@ impl AdminService {
         if level.supports(Feature::GuardedPeerPorts) && !is_single {
             check_ports(self.node.config(), &ports).await?;
         }
-        if !level.supports(Feature::Zones) {
-            servers.iter_mut().for_each(|server| server.zone = None);
-        }
-        let is_default = request.default_replicas && level.supports(Feature::InitialReplicaCount);
         let create = MetaCommand::Create(Create {
             cluster_id: cluster_id.clone(),
             servers,
             shards: to_u16("shard count", request.shards)?,
-            replicas: if is_default { 0 } else { to_u16("replica count", request.replicas)? },
+            replicas: if request.default_replicas { 0 } else { to_u16("replica count", request.replicas)? },
             mode,
             durability,
             databases: match mode {
-                // The request says 1, because it may reach a server of 0.3.
-                Mode::Cluster if level.supports(Feature::PinnedDatabases) => kvorum_keyspace::DATABASES,
-                _ => to_u16("database count", request.databases)?,
+                Mode::Cluster => kvorum_keyspace::DATABASES,
+                Mode::Standalone => to_u16("database count", request.databases)?,
             },
             hash_seed: hash_seed(self.node.0.local.environment()),
             id_seed: self.node.0.local.environment().draw(),
@@ -190,9 +184,11 @@ impl AdminService {
         let view = self.node.view().ok_or(Rejection::NoCluster)?;
         let cluster_id = view.topology.cluster_id.clone();
         let mut client = AdminClient::connect_by(&self.connector(), &request.addr).await?;
-        let new = client.describe_new().await?;
+        let new = client.describe().await?;
         let name = format!("server {}", request.addr);
-        new.build.fits(&name, view.topology.level, &self.node.config().build).map_err(Rejection::Version)?;
+        new.build
+            .fits(&name, Some(view.topology.level), &self.node.config().build)
+            .map_err(Rejection::Version)?;
         match &new.cluster_id {
             Some(other) if *other != cluster_id => {
                 return Err(Rejection::AlreadyMember { server: name, cluster: other.clone() }.into());
@@ -274,14 +270,7 @@ impl Admin for AdminService {
     }
 
     async fn adopt(&self, request: Request<rpc::AdoptRequest>) -> Result<Response<rpc::AdoptReply>, Status> {
-        let request = request.into_inner();
-        // Only the first release does not name the data directories of a new cluster.
-        if request.meta_members.iter().any(|member| member.server_hex.is_empty()) {
-            let fits =
-                Build::first_release().fits("the creating server", BASE_LEVEL, &self.node.config().build);
-            fits.map_err(|error| ControlError::Rejected(error.into()))?;
-        }
-        Ok(Response::new(self.adopt_to_the_end(request).await?))
+        Ok(Response::new(self.adopt_to_the_end(request.into_inner()).await?))
     }
 
     async fn status(

@@ -13,7 +13,7 @@ use crate::leadership::transfer::TransferReason;
 use crate::local::ServerIdentity;
 use crate::local::config::NodeConfig;
 use crate::local::error::Failure;
-use crate::memory::budget::{DataLimit, MeasuredMemory};
+use crate::memory::budget::MeasuredMemory;
 use crate::memory::defrag::DefragStats;
 use crate::memory::pool::MemoryPool;
 use crate::meta::users::UsersError;
@@ -24,8 +24,6 @@ use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, Runs
 use crate::peer::link::LinkGreeting;
 use crate::peer::presence::PresenceTransport;
 use crate::peer::publish::{EndpointEvent, EventSender, Propagation};
-use crate::peer::relay::ClientAddresses;
-use crate::peer::wait::{ReplicaCount, WaitKind};
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use crate::shard::publication::Publication;
@@ -184,34 +182,22 @@ impl Node {
         self.0.forwarder.forward(shard, database, client, batch).await
     }
 
-    /// Has the leader of a shard wait until its committed writes have the `wanted` copies. Returns those that it
-    /// counted; none if the timeout is zero, or if no leader answers.
-    pub async fn wait_at_leader(
-        &self,
-        shard: ShardId,
-        kind: WaitKind,
-        wanted: ReplicaCount,
-        timeout: Option<Duration>,
-    ) -> ReplicaCount {
-        self.0.forwarder.wait_at_leader(shard, kind, wanted, timeout).await
-    }
-
-    /// Opens a connection that carries the bytes of a client to the data port of a server.
+    /// Opens a connection on which a server sends the reply to a SYNC with these options.
     ///
     /// # Errors
     /// When that server cannot be reached, or does not lead.
-    pub async fn open_relay(
+    pub async fn open_export(
         &self,
         topology: &Topology,
         server: ServerId,
-        addresses: ClientAddresses,
+        options: u32,
     ) -> io::Result<Stream> {
-        self.0.relays.open(topology, server, addresses).await
+        self.0.relays.open_export(topology, server, options).await
     }
 
     /// Sets what takes such connections from other servers. It writes [`RELAY_TAKEN`](crate::RELAY_TAKEN), or drops the stream. Only the first call has an effect.
-    pub fn on_relay(&self, take: impl Fn(Stream, ClientAddresses) + Send + Sync + 'static) {
-        let _ = self.0.relays.handler.set(Box::new(take));
+    pub fn on_export(&self, take: impl Fn(Stream, u32) + Send + Sync + 'static) {
+        let _ = self.0.relays.export_handler.set(Box::new(take));
     }
 
     /// The transport between the endpoints of the servers.
@@ -228,7 +214,7 @@ impl Node {
         self.0.relays.open_link(&view.topology, server, greeting).await
     }
 
-    /// Like [`Node::on_relay`], for links.
+    /// Like [`Node::on_export`], for links.
     pub fn on_link(&self, handler: impl Fn(Stream, LinkGreeting) + Send + Sync + 'static) {
         let _ = self.0.relays.link_handler.set(Box::new(handler));
     }
@@ -442,8 +428,8 @@ impl Node {
     }
 
     /// Sets the limit for the data of this server.
-    pub fn set_data_memory(&self, limit: impl Into<DataLimit>) {
-        self.0.budgets.set_data_memory(limit.into())
+    pub fn set_data_memory(&self, limit: u64) {
+        self.0.budgets.set_data_memory(limit)
     }
 
     /// Tells the node how much data the process can really hold.

@@ -4,7 +4,7 @@ use super::Node;
 use crate::control::{ControlError, Rejection};
 use crate::shard::Shard;
 use crate::shard::clock::MAX_AHEAD_MS;
-use kvorum_cluster::{CLOCK_OFFSET, Feature, FeatureLevel, ShardId, clock_offset};
+use kvorum_cluster::{CLOCK_OFFSET, ShardId, clock_offset};
 use std::collections::BTreeMap;
 use tracing::info;
 
@@ -31,13 +31,10 @@ impl Node {
     /// Makes absolute times follow the servers' clocks again. Returns by how many milliseconds they move back.
     ///
     /// # Errors
-    /// Below feature level 4, during a slot migration, or while a shard has no leader.
+    /// During a slot migration, or while a shard has no leader.
     pub async fn correct_clock(&self) -> Result<u64, ControlError> {
         let view = self.view().ok_or(Rejection::NoCluster)?;
         let topology = &view.topology;
-        if !topology.level.supports(Feature::ClockOffset) {
-            return Err(Rejection::NeedsUpgrade { level: Feature::ClockOffset.level() }.into());
-        }
         let leads = topology
             .shards
             .iter()

@@ -17,6 +17,7 @@ use crate::membership::rejoin::Rejoins;
 use crate::membership::replicas::LocalReplicas;
 use crate::membership::servers::ServerSteps;
 use crate::meta::group::{MetaDriver, MetaReplica};
+use crate::meta::old_levels::LevelRaiser;
 use crate::meta::upgrade::LevelRecorder;
 use crate::shard::sessions::ReplyCaches;
 use kvorum_cluster::ServerId;
@@ -61,7 +62,6 @@ impl Node {
             }
             .into());
         }
-        // A creator of an earlier version does not check this.
         if self.config().restores && !membership.joined && self.0.local.cluster_id().is_none() {
             return Err(Rejection::AwaitingRestore { server: "this server".to_owned() }.into());
         }
@@ -121,6 +121,9 @@ impl Node {
             changes: Arc::clone(&inner.changes),
         };
         lifecycle.spawn(servers.run(group.clone(), me));
+        let raiser =
+            LevelRaiser { changes: Arc::clone(&inner.changes), readiness: Arc::clone(&inner.readiness) };
+        lifecycle.spawn(raiser.run(group.clone()));
         let rejoins = Rejoins {
             placement: Arc::clone(&inner.placement),
             local: Arc::clone(&inner.local),

@@ -111,7 +111,6 @@ impl Node {
         let placement = Arc::new(Placement {
             local: Arc::clone(&local),
             wal: wal.clone(),
-            views: Arc::clone(&views),
             budgets: Arc::clone(&budgets),
             resources: Arc::clone(&resources),
             space: Mutex::default(),
@@ -124,6 +123,7 @@ impl Node {
             placement: Arc::clone(&placement),
             versions: Mutex::default(),
             caught_up: false.into(),
+            level_obstacle: Mutex::default(),
         });
         let peers =
             Arc::new(Peers::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&shards), host.clone()));

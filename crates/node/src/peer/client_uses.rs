@@ -6,8 +6,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StandaloneFeature {
-    /// A proxy of version 0.3, which cannot follow the conversion.
-    OldProxy,
     /// A connection to the Sentinel port.
     Sentinel,
     /// A connection to a data port.

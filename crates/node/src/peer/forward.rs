@@ -86,7 +86,6 @@ impl Forwarder {
             users: self.views.users_note(),
             untouching: !batch.touches(),
             commands: Bytes::copy_from_slice(batch.packed()),
-            wait: None,
         };
         // A script, and applying its writes.
         let script = if batch.runs_lua() { 2 * view.topology.script_time() } else { Duration::ZERO };
@@ -105,9 +104,7 @@ impl Forwarder {
                 Some(Outcome::NotLeader(true)) => Err(ForwardError::NotLeader(batch)),
                 Some(Outcome::Refused(text)) => Err(ForwardError::Refused(text)),
                 None => Err(ForwardError::NotTaken(batch)),
-                Some(Outcome::Unknown(_) | Outcome::Replies(_) | Outcome::Count(_)) => {
-                    Err(ForwardError::Unknown)
-                }
+                Some(Outcome::Unknown(_) | Outcome::Replies(_)) => Err(ForwardError::Unknown),
             },
             // The request was not sent, so no command ran. The client is held until the server answers or another one leads.
             Err(ControlError::NotSent(_)) => Err(ForwardError::NotLeader(batch)),
@@ -128,10 +125,6 @@ impl Forwarder {
             return Ok(not_leader());
         }
         let shard = u16::try_from(request.shard).ok().and_then(|id| self.shards.get(ShardId(id)));
-        if let (Some(shard), Some(wait)) = (&shard, request.wait) {
-            let count = self.answer_wait(shard, wait).await;
-            return Ok(rpc::ForwardReply { outcome: count.map(Outcome::Count) });
-        }
         let shard = shard.filter(|shard| shard.replica() == ReplicaId(request.replica));
         let (Some(shard), Some(host)) = (shard, self.handler.get()) else {
             return Ok(not_leader());

@@ -56,16 +56,17 @@ impl Greetings {
         self.views.level().max(self.local.level())
     }
 
-    /// Checks that this server can work with the one that sent this greeting. The first release sends none.
+    /// Checks that this server can work with the one that sent this greeting.
     pub(crate) fn check_version(
         &self,
         server: ServerId,
-        greeting: Option<&rpc::Greeting>,
+        greeting: &rpc::Greeting,
     ) -> Result<(), Box<IncompatibleVersion>> {
-        let build =
-            greeting.map_or_else(Build::first_release, |greeting| Build::reported(greeting.build.clone()));
-        let theirs = greeting.map_or(BASE_LEVEL, |greeting| level_from(greeting.active_level));
-        let (own, active) = (&self.local.config().build, self.active_level().max(theirs));
+        let build = Build::reported(greeting.build.clone());
+        let own = &self.local.config().build;
+        let level = self.active_level().max(level_from(greeting.active_level));
+        // A server that has not learned its level yet reports the lowest one.
+        let active = (level > BASE_LEVEL || self.views.current().is_some()).then_some(level);
         let me = self.local.identity().server_id.unwrap_or(ServerId(0));
         let fit = build.fits(&format!("server {server}"), active, own);
         let fit = fit.and_then(|()| own.fits(&format!("server {me}"), active, &build));
@@ -99,12 +100,12 @@ impl Handshake for WeakGreetings {
 
     fn meet(&self, server: u64, greeting: &Bytes) -> Result<(), MeetError> {
         let greetings = self.0.upgrade().ok_or_else(|| MeetError::Failed("stopped".to_owned()))?;
-        let greeting = (!greeting.is_empty()).then(|| rpc::Greeting::decode(&greeting[..]));
-        let greeting = greeting.transpose().map_err(|error| MeetError::Failed(error.to_string()))?;
+        let greeting =
+            rpc::Greeting::decode(&greeting[..]).map_err(|error| MeetError::Failed(error.to_string()))?;
         greetings
-            .check_version(ServerId(server), greeting.as_ref())
+            .check_version(ServerId(server), &greeting)
             .map_err(|error| MeetError::Incompatible(error.to_string()))?;
-        greetings.running.meet(server, greeting.unwrap_or_default())
+        greetings.running.meet(server, greeting)
     }
 
     fn contacted_by(&self, cluster: &str) {

@@ -14,4 +14,3 @@ pub(crate) mod liveness;
 pub(crate) mod presence;
 pub(crate) mod publish;
 pub(crate) mod relay;
-pub(crate) mod wait;

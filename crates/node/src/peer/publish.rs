@@ -2,8 +2,7 @@
 //!
 //! Contract: each other server has a [`Lane`] that one task sends in order, so messages arrive in the order in which
 //! they were published, and none twice. While a server answers, publishers wait when its lane is long. When it does
-//! not, its messages are resent until the lane is full or they expire. Below feature level 4 they are sent once.
-//! Every loss is counted.
+//! not, its messages are resent until the lane is full or they expire. Every loss is counted.
 
 use super::lane::{Lane, Waiting, size};
 use crate::control::ControlError;
@@ -15,7 +14,7 @@ use crate::memory::pool::{MemoryUse, Reservation};
 use crate::peer::liveness::Peers;
 use crate::shard::publication::Publication;
 use bytes::Bytes;
-use kvorum_cluster::{Feature, FeatureLevel, ServerId, Topology};
+use kvorum_cluster::ServerId;
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -237,9 +236,7 @@ impl Publisher {
                 continue;
             }
             self.lost.fetch_add(message.is_message().into(), Ordering::Relaxed);
-            if resends(&view.topology) {
-                lane.skip(&message);
-            }
+            lane.skip(&message);
         }
         self.record_lag(&mut outgoing);
     }
@@ -295,16 +292,16 @@ impl Publisher {
         let topology = self.views.current().map(|view| Arc::clone(&view.topology));
         let is_heard = self.peers.heard_within(to, DOWN_AFTER);
         let mut outgoing = self.outgoing.lock();
-        let Some(topology) = topology.filter(|topology| topology.server(to).is_some()) else {
+        if topology.is_none_or(|topology| topology.server(to).is_none()) {
             outgoing.lanes.remove(&to);
             self.record_lag(&mut outgoing);
             return Step::End;
-        };
+        }
         let Some(lane) = outgoing.lanes.get_mut(&to).filter(|lane| Arc::ptr_eq(&lane.changed, changed))
         else {
             return Step::End;
         };
-        let awaits_server = lane.is_failing && resends(&topology);
+        let awaits_server = lane.is_failing;
         if awaits_server {
             self.lost.fetch_add(lane.expire() as u64, Ordering::Relaxed);
         }
@@ -347,7 +344,7 @@ impl Publisher {
 
     /// Records the outcome of a request. Returns false if it has to be resent.
     fn settle(&self, to: ServerId, sent: &Result<(), ControlError>) -> bool {
-        let is_settled = sent.is_ok() || !self.views.current().is_some_and(|view| resends(&view.topology));
+        let is_settled = sent.is_ok();
         #[cfg(feature = "bugs")]
         let is_settled = is_settled || kvorum_bugs::has(kvorum_bugs::Bug::MessagesAreNotResent);
         let mut outgoing = self.outgoing.lock();
@@ -356,7 +353,7 @@ impl Publisher {
         if let Err(error) = sent {
             self.lost.fetch_add(count as u64, Ordering::Relaxed);
             if !lane.is_failing {
-                warn!(server = to.0, %error, resends = !is_settled, "cannot send Pub/Sub messages to a peer");
+                warn!(server = to.0, %error, "cannot send Pub/Sub messages to a peer");
             }
         }
         lane.is_failing = sent.is_err();
@@ -401,8 +398,4 @@ impl Publisher {
         }
         request
     }
-}
-
-fn resends(topology: &Topology) -> bool {
-    topology.level.supports(Feature::ResentMessages)
 }

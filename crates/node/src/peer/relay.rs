@@ -1,4 +1,4 @@
-//! Carries the connection of a client to another server, byte for byte, over the peer port.
+//! Connections to the peer port that carry no Raft messages: the reply to a SYNC at an endpoint, and [links](super::link).
 
 use crate::local::config::NodeConfig;
 use kvorum_cluster::{ServerId, Topology};
@@ -6,30 +6,19 @@ use kvorum_proto::peer::Relay;
 use kvorum_raft::{AddressBook, Connector, TcpConfig, open_relay};
 use kvorum_tls::Stream;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::OnceLock;
 
-/// The two ends of a client's connection.
-#[derive(Clone, Copy, Debug)]
-pub struct ClientAddresses {
-    /// The client.
-    pub client: SocketAddr,
-    /// The port that it connected to.
-    pub local: SocketAddr,
-    /// Whether TLS protects the way between them.
-    pub is_encrypted: bool,
-    /// The options of an authorized SYNC, if the relay carries only its reply.
-    pub export: Option<u32>,
-}
+/// See [`Relay::client`].
+const UNUSED_ADDRESS: &str = "0.0.0.0:0";
 
-/// Takes a client from another server. It writes [`RELAY_TAKEN`](crate::RELAY_TAKEN), or drops the stream.
-pub(crate) type TakesRelays = Box<dyn Fn(Stream, ClientAddresses) + Send + Sync>;
+/// Answers a SYNC with these options for another server. It writes [`RELAY_TAKEN`](crate::RELAY_TAKEN), or drops the stream.
+pub(crate) type ExportHandler = Box<dyn Fn(Stream, u32) + Send + Sync>;
 
 /// Opens relays to other servers, and passes on those that arrive.
 pub(crate) struct Relays {
     connector: Connector,
     book: AddressBook,
-    pub(crate) handler: OnceLock<TakesRelays>,
+    pub(crate) export_handler: OnceLock<ExportHandler>,
     pub(crate) link_handler: OnceLock<super::link::LinkHandler>,
 }
 
@@ -39,7 +28,7 @@ impl Relays {
         Relays {
             connector,
             book: config.address_book.clone(),
-            handler: OnceLock::new(),
+            export_handler: OnceLock::new(),
             link_handler: OnceLock::new(),
         }
     }
@@ -49,19 +38,18 @@ impl Relays {
         self.connector.connect(&self.book.address_of(server.id.0, &server.peer_addr())).await
     }
 
-    pub(crate) async fn open(
+    pub(crate) async fn open_export(
         &self,
         topology: &Topology,
         server: ServerId,
-        addresses: ClientAddresses,
+        options: u32,
     ) -> io::Result<Stream> {
         let mut stream = self.connect(topology, server).await?;
         let relay = Relay {
             cluster: topology.cluster_id.clone(),
-            client: addresses.client.to_string(),
-            local: addresses.local.to_string(),
-            is_encrypted: addresses.is_encrypted,
-            export: addresses.export,
+            client: UNUSED_ADDRESS.to_owned(),
+            local: UNUSED_ADDRESS.to_owned(),
+            export: Some(options),
             ..Relay::default()
         };
         open_relay(&mut stream, &relay).await?;
@@ -75,13 +63,8 @@ impl Relays {
         }
         if relay.link_version > 0 {
             self.accept_link(stream, relay);
-        } else if let (Ok(client), Ok(local), Some(take)) =
-            (relay.client.parse(), relay.local.parse(), self.handler.get())
-        {
-            take(
-                stream,
-                ClientAddresses { client, local, is_encrypted: relay.is_encrypted, export: relay.export },
-            );
+        } else if let (Some(options), Some(answer)) = (relay.export, self.export_handler.get()) {
+            answer(stream, options);
         }
     }
 }

@@ -8,8 +8,8 @@ use crate::memory::budget::with_import_margin;
 use bytes::Bytes;
 use futures::future::join_all;
 use kvorum_cluster::{
-    Configure, Feature, FeatureLevel, REPLICAS_PER_SERVER, RecoveryDecision, RecoverySource, Server,
-    ServerId, Shard, SlotSet, Topology,
+    Configure, REPLICAS_PER_SERVER, RecoveryDecision, RecoverySource, Server, ServerId, Shard, SlotSet,
+    Topology,
 };
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
@@ -62,9 +62,7 @@ impl ShardRecoveries {
     }
 
     async fn newest_topology(&self) -> Result<Arc<Topology>, ControlError> {
-        if !self.views.level().supports(Feature::ShardRecovery) {
-            return Err(Rejection::NeedsUpgrade { level: Feature::ShardRecovery.level() }.into());
-        }
+        self.views.check_served().map_err(Rejection::from)?;
         let newest = self.changes.change_when_led(Change::ReadVersion(rpc::ReadVersion {})).await;
         let newest = newest.map_err(|error| RecoveryRejection::NoMetaQuorum(error.to_string()))?;
         self.moves.topology_with(|topology| topology.version >= newest.version).await

@@ -5,7 +5,6 @@ use crate::shard::blocked::Waiter;
 use crate::shard::sessions::{Closure, SinkContents};
 use kvorum_cluster::{BASE_LEVEL, BatchTag, Footprint, RunOrder, level_of};
 use kvorum_keyspace::argv::{self, Malformed};
-use kvorum_keyspace::command::precaution::Precaution;
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, NullSink, ScriptSlots, Sink, Slot, lookup};
 use kvorum_raft::{EntryContent, copying};
 use std::any::Any;
@@ -303,36 +302,17 @@ impl Batch {
         }
     }
 
-    /// Applies the precautions that `find` returns. A write that needs a trial then counts as one that runs Lua.
-    pub(crate) fn take_precautions(
-        &mut self,
-        concerns: fn(&Command) -> bool,
-        find: impl Fn(&Command, u16, Args<'_>) -> Option<Precaution>,
-    ) {
-        let candidates = self.iter().enumerate().filter(|(_, item)| concerns(item.command));
-        let precautions: Vec<(usize, Precaution)> = candidates
-            .filter_map(|(n, item)| Some((n, find(item.command, item.db, &item.argv().ok()?)?)))
-            .collect();
-        for (n, precaution) in precautions {
-            match precaution {
-                Precaution::Trial => {
-                    self.items[n].runs_lua = true;
-                    self.runs_lua = true;
-                }
-                Precaution::Rewrite(args) => self.replace_arguments(n, &args),
+    /// Makes each write that sets an absolute TTL count as one that runs Lua, so that it goes through a trial.
+    pub(crate) fn try_absolute_expiries(&mut self) {
+        for n in 0..self.len() {
+            let item = self.item(n);
+            if item.command.is_write()
+                && item.argv().is_ok_and(|args| item.command.sets_absolute_expiry(&args))
+            {
+                self.items[n].runs_lua = true;
+                self.runs_lua = true;
             }
         }
-    }
-
-    fn replace_arguments(&mut self, n: usize, args: &[Vec<u8>]) {
-        let old_end = self.items[n].end;
-        let later = self.packed[old_end..].to_vec();
-        self.packed.truncate(old_end - self.item(n).packed.len());
-        argv::pack(self.packed.reserve(0), args.iter().map(Vec::as_slice));
-        for item in &mut self.items[n..] {
-            item.end = item.end - old_end + self.packed.len();
-        }
-        self.packed.reserve(later.len()).extend_from_slice(&later);
     }
 
     pub(crate) fn set_session(&mut self, tag: BatchTag, user: u32, closure: Arc<Closure>) {

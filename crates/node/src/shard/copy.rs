@@ -26,7 +26,7 @@ pub struct ShardCut {
     pub index: u64,
     /// Its keys in all databases, including expired ones that were not removed yet.
     pub keys: u64,
-    /// The accounted size of its data; 0 from a leader before version 0.3.
+    /// The accounted size of its data.
     #[serde(default)]
     pub bytes: u64,
     /// How long its writes were held.

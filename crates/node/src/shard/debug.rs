@@ -7,7 +7,7 @@ use super::scripts::{Place, ReadSite, Scripts, Terms};
 use super::state::longest_string_bytes;
 use crate::memory::copies::{CopyKind, CopyLease};
 use crate::memory::scratch::ReplicaScratch;
-use kvorum_cluster::{Feature, FeatureLevel, Header, Refusal, ShardMachine};
+use kvorum_cluster::{Header, Refusal, ShardMachine};
 use kvorum_keyspace::scratch::{Demand, Scope};
 use kvorum_keyspace::{Args, CaptureGuard, Command, DebugConsole, Sink};
 use std::rc::Rc;
@@ -22,9 +22,6 @@ pub enum DebugError {
     /// The replica has no current data.
     #[error(transparent)]
     Copy(#[from] CopyError),
-    /// The shard is at level 1.
-    #[error("scripts cannot be debugged until the upgrade is finished")]
-    NeedsUpgrade,
     /// Other sessions exist.
     #[error("{SESSIONS} scripts are already being debugged on this server")]
     TooMany,
@@ -59,9 +56,6 @@ impl Shard {
         self.confirm_data().await?;
         let header = header(&self.0.replica, &self.0.environment);
         let copy = |machine: &ShardMachine| {
-            if !machine.level().supports(Feature::ScriptEffects) {
-                return Err(DebugError::NeedsUpgrade);
-            }
             let lease = self.copies().lease(CopyKind::Debug);
             if self.copies().count_on_server(CopyKind::Debug) > SESSIONS {
                 return Err(DebugError::TooMany);

@@ -194,11 +194,8 @@ impl Shard {
     /// Waits until this replica has applied every write that was acknowledged before the call. Returns false
     /// if that is not certain within the write timeout.
     pub async fn catch_up(&self) -> bool {
-        let began = self.0.environment.now();
-        // A leader of version 0.2 gives no read index, but reports its progress from time to time.
-        let has_caught_up = || self.data_age().is_some_and(|age| began + age < self.0.environment.now());
         let waiting = async {
-            while self.0.rounds.next(0).await.is_none() && !has_caught_up() {
+            while self.0.rounds.next(0).await.is_none() {
                 sleep(FIRST_ANSWER_PAUSE).await;
             }
         };

@@ -42,7 +42,7 @@ use crate::shard::read_index::ReadIndexRounds;
 use crate::shard::rounds::ReadPass;
 use crate::shard::scripts::ReadSite;
 use crate::shard::state::{Awaited, ChangeListener, ShardState, Waiting};
-use kvorum_cluster::{Feature, FeatureLevel, Note, ReplicaId, ServerId, ShardId, ShardMachine, Topology};
+use kvorum_cluster::{FeatureLevel, Note, ReplicaId, ServerId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{NullSink, Slot, command::blocking};
 use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
 use parking_lot::Mutex;
@@ -589,9 +589,7 @@ impl Shard {
     /// Whether [`submit`](Self::submit) would first run the scripts of this batch as reads, in the caller's task.
     pub fn attempts_scripts(&self, batch: &Batch) -> bool {
         let replica = &self.0.replica;
-        batch.may_only_read()
-            && replica.active_level().supports(Feature::ScriptEffects)
-            && !replica.scripts.probably_writes(batch)
+        batch.may_only_read() && !replica.scripts.probably_writes(batch)
     }
 
     /// Takes a batch through the log. The writes are acknowledged by their replies once a majority has them; the reads
@@ -612,11 +610,14 @@ impl Shard {
             return Ok(out);
         }
         let (replica, asker) = (&self.0.replica, (out.author(), out.busy_after()));
+        if !replica.active_level().is_served() {
+            return Err(SubmitError::NotLeader(batch, out));
+        }
         if let Some(busy) = replica.scripts.busy(|| asker) {
             return Err(SubmitError::Busy(busy));
         }
         replica.take_precautions(&mut batch);
-        let is_tried = batch.runs_lua() && replica.active_level().supports(Feature::ScriptEffects);
+        let is_tried = batch.runs_lua();
         let only_reads = self.attempts_scripts(&batch);
         // On a data port, the connection's next write could succeed while a majority fails to confirm this batch.
         let may_wait = batch.tag().is_some();

@@ -214,8 +214,7 @@ impl RaftNetworkV2<Types> for Client {
         }
     }
 
-    /// openraft tells all voters. Only the one that is to lead gets the request, and only when it has the log: a server of Kvorum 0.1
-    /// takes every such request for its own, and does not wait for entries.
+    /// openraft tells all voters. Only the one that is to lead gets the request, and only when it has the log.
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,

@@ -3,7 +3,7 @@
 use kvorum_proto::peer::{self, control_reply::Reply, control_request::Request};
 
 use super::Group;
-use crate::replica::{error::is_unsupported, visibility::LeaderCheck};
+use crate::replica::visibility::LeaderCheck;
 
 /// Why a replica has not caught up with its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -11,9 +11,6 @@ pub enum CatchUpError {
     /// No leader is known, reachable and confirmed. Another attempt may succeed.
     #[error("no leader granted a read index")]
     NoLeader,
-    /// The leader runs version 0.2 or earlier.
-    #[error("the leader's version does not support read indexes")]
-    Unsupported,
     /// The replica has stopped.
     #[error("the replica has stopped")]
     Failed,
@@ -39,7 +36,6 @@ impl Group {
             }
             match shared.ask(leader, Request::ReadIndex(request)).await {
                 Ok(Reply::ReadIndex(granted)) => Ok(granted),
-                Ok(reply) if is_unsupported(&reply) => Err(CatchUpError::Unsupported),
                 _ => Err(CatchUpError::NoLeader),
             }
         };

@@ -2,14 +2,9 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use kvorum_proto::peer::control_reply::Reply;
-
 use crate::{
     engine::EngineFailure, snapshot::SnapshotReadError, state_machine::ApplyError, types::Malformed,
 };
-
-/// How every release replies to a control request that it does not know. Part of the protocol.
-const UNKNOWN_REQUEST: &str = "malformed control request";
 
 /// Why a replica has stopped permanently.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -42,7 +37,7 @@ pub(crate) enum StopReason {
 /// Why the request of a peer is not served. The peer receives the message, and retries as Raft requires.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RequestError {
-    #[error("{UNKNOWN_REQUEST}")]
+    #[error("malformed control request")]
     UnknownRequest,
     #[error(transparent)]
     Malformed(#[from] Malformed),
@@ -108,21 +103,4 @@ pub(crate) enum RequestError {
     /// Shared by all requests that wait for the installation.
     #[error(transparent)]
     InstallFailed(Arc<RequestError>),
-}
-
-/// Whether the peer's version does not know the request. No other code in this crate parses an error message.
-pub(crate) fn is_unsupported(reply: &Reply) -> bool {
-    matches!(reply, Reply::Silent(message) if message == UNKNOWN_REQUEST)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_reply_of_released_servers_to_an_unknown_request_is_recognized() {
-        assert!(is_unsupported(&Reply::Silent("malformed control request".to_owned())));
-        assert!(is_unsupported(&Reply::Silent(RequestError::UnknownRequest.to_string())));
-        assert!(!is_unsupported(&Reply::Silent(RequestError::NotLeader.to_string())));
-    }
 }

@@ -284,8 +284,9 @@ impl Sent {
         }
         shared.lease.promised(term, to, self.at, self.promise_us.map(Duration::from_micros));
         shared.reports.heard(to, self.at, LogReport { received, writing: answer.writing });
-        // Version 0.2 reports only the commit index, which it applies next.
-        shared.visibility.record_applied(to, answer.applied.unwrap_or(answer.committed.saturating_sub(1)));
+        if let Some(applied) = answer.applied {
+            shared.visibility.record_applied(to, applied);
+        }
         if answer.committed < self.committed {
             shared.mailbox.notify(Event::Behind(to));
         }

@@ -17,15 +17,11 @@ use kvorum_proto::peer::{self, control_reply::Reply, control_request::Request};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::error::is_unsupported;
-use super::{RaftNode, ReplicaContext, heartbeats};
+use super::{RaftNode, ReplicaContext};
 use crate::transport::LinkError;
 
 /// After a follower has asked for a read index, commits are announced to it at once for this long.
 pub const EAGER_COMMITS: Duration = Duration::from_secs(1);
-
-/// The pause between two heartbeats that ask a follower of version 0.2 for its progress.
-const LEGACY_POLL: Duration = Duration::from_millis(5);
 
 /// Confirms that this replica leads, and returns the clock for a follower's reads. The argument is a
 /// clock value that the follower needs in the log, or 0. Both values are opaque to this crate.
@@ -154,10 +150,6 @@ impl RaftNode {
             let shared = &leader.shared;
             match shared.ask(follower, Request::AwaitApplied(index)).await {
                 Ok(Reply::Applied(applied)) => shared.visibility.record_applied(follower, applied),
-                Ok(reply) if is_unsupported(&reply) => {
-                    heartbeats::confirm(&leader);
-                    tokio::time::sleep(LEGACY_POLL).await;
-                }
                 _ => tokio::time::sleep(Duration::from_millis(shared.timing.heartbeat_ms)).await,
             }
             shared.visibility.set_polled(follower, false);

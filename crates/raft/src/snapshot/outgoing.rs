@@ -147,8 +147,7 @@ impl Transfer<'_> {
         }
     }
 
-    /// Sends the file from `held` on, until its end or until the replica does not take a chunk. A replica of Kvorum 0.2 takes none that has
-    /// overtaken another. Returns the reply that says how to go on.
+    /// Sends the file from `held` on, until its end or until the replica does not take a chunk. Returns the reply that says how to go on.
     async fn send_chunks(&self, mut held: u64) -> Result<Reply, SendError> {
         let environment = self.store.environment();
         let mut in_flight = FuturesOrdered::new();

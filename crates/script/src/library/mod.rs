@@ -29,19 +29,14 @@ use crate::version::RedisVersion;
 
 /// The image of all libraries.
 pub(crate) fn image(version: RedisVersion) -> &'static Image {
-    const V7_4: Libraries = Libraries {
-        version: RedisVersion::V7_4,
-        logging: &redis::logging("7.4.0", 0x0007_0400),
+    const V7_0: Libraries = Libraries {
+        version: RedisVersion::V7_0,
+        logging: &redis::logging("7.0.15", 0x0007_000f),
         json_arrays: &[],
         ..LIBRARIES
     };
-    const V7_0: Libraries =
-        Libraries { version: RedisVersion::V7_0, logging: &redis::logging("7.0.15", 0x0007_000f), ..V7_4 };
-    static IMAGES: [LazyLock<Image>; RedisVersion::COUNT] = [
-        LazyLock::new(|| Image::build(&V7_0)),
-        LazyLock::new(|| Image::build(&V7_4)),
-        LazyLock::new(|| Image::build(&LIBRARIES)),
-    ];
+    static IMAGES: [LazyLock<Image>; RedisVersion::COUNT] =
+        [LazyLock::new(|| Image::build(&V7_0)), LazyLock::new(|| Image::build(&LIBRARIES))];
     &IMAGES[version as usize]
 }
 

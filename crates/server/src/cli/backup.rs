@@ -13,7 +13,6 @@ use kvorum_config::{Config, PEER_PORT_OFFSET, Source};
 use kvorum_node::NodeConfig;
 
 use super::access::{AdminArgs, ClientArgs};
-use super::cluster::upgrade;
 use super::discovery::{Scope, find_peer};
 use super::output::{columns, print, quoted};
 use super::process::{self, lock};
@@ -135,10 +134,6 @@ pub(crate) struct RestoreArgs {
     /// Seed printed by the restore on the first machine; required on the other machines
     #[arg(long, value_name = "N", requires = "servers")]
     seed: Option<u64>,
-    /// Compatibility version (feature level) of the new cluster; must match on all machines [default: the
-    /// latest at which the data fits in memory]
-    #[arg(long, value_name = "N")]
-    level: Option<u16>,
     /// Number of shards; a different number spreads the slots evenly [default: as in the backup]
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
@@ -255,7 +250,7 @@ pub(super) fn write(restoration: &Restoration<'_>, servers: &[NodeConfig]) -> Re
 }
 
 pub(super) fn warnings(restoration: &Restoration<'_>) -> String {
-    let mut text = upgrade::kept_level(restoration.over_limit);
+    let mut text = String::new();
     for warning in &restoration.warnings {
         let _ = writeln!(text, "{warning}");
     }
@@ -324,7 +319,7 @@ impl RestoreArgs {
         } else {
             named.collect::<Result<_>>()?
         };
-        let RestoreArgs { shards, replicas, mode, durability, seed, level, .. } = *self;
+        let RestoreArgs { shards, replicas, mode, durability, seed, .. } = *self;
         Ok(Shape {
             servers,
             shards,
@@ -333,7 +328,6 @@ impl RestoreArgs {
             durability,
             settings: first.cluster.by_name().clone(),
             seed,
-            level,
             overrides: self.overrides.overrides(),
         })
     }
@@ -363,9 +357,8 @@ impl RestoreArgs {
             let _ = writeln!(
                 text,
                 "Run this on each remaining machine, using the same backup and the same cluster-wide \
-                 settings:\n  kvorum restore {} --level {} --seed {seed} --config FILE",
-                flags.join(" "),
-                topology.level
+                 settings:\n  kvorum restore {} --seed {seed} --config FILE",
+                flags.join(" ")
             );
         }
         text.push_str("Start the servers as usual.\n");

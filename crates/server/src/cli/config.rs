@@ -68,10 +68,6 @@ impl Sources {
         }
         let mut config =
             Config::load(self.file().as_deref(), &|name| std::env::var(name).ok(), self.flags.clone())?;
-        let retired = config
-            .without_effect()
-            .map(|name| format!("{name}: this setting has no effect; `threads` sets the number of threads"));
-        warnings.extend(retired);
         config.warnings.extend(warnings);
         Ok(config)
     }

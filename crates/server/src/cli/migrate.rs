@@ -100,15 +100,13 @@ fn next_steps(dirs: &[PathBuf], lost: &BTreeSet<ServerId>) -> String {
     let mut text =
         "\nStart the servers with this version and their existing configuration files.\n".to_owned();
     text.push_str(
-        "The cluster stays at feature level 2, because the next level reports higher memory usage for the \
-         same data. Once all servers are running, run `kvorum cluster upgrade --finish` to check the memory \
-         limits and finish the upgrade.\n",
+        "The cluster serves clients once all of them are running. Then run `kvorum cluster upgrade --finish`.\n",
     );
     for server in lost {
         let _ = writeln!(
             text,
-            "Server {server} is marked as down. Start it with an empty directory, or remove it with `kvorum \
-             cluster remove --id {server}`."
+            "Server {server} is marked as down. Start it with an empty directory. Or continue without it with `kvorum \
+             cluster upgrade --finish`, and then remove it with `kvorum cluster remove --id {server}`."
         );
     }
     let _ = writeln!(

@@ -174,9 +174,6 @@ fn restore_latest(
     let shape = shape_for(&backup.manifest)?;
     let targets = [target];
     let restoration = Restoration::plan(&backup, &backup.verify()?, &shape, &targets)?;
-    if let Some(why) = restoration.over_limit {
-        warn!(%why, "the restored cluster keeps the feature level of its backup");
-    }
     for warning in &restoration.warnings {
         warn!("{warning}");
     }

@@ -1,29 +1,27 @@
 //! Each duty of the executor, through each way in which a batch reaches a leader.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kvorum_frontend::Entrance;
 use kvorum_testkit::client::connection::{encode, words};
 use kvorum_testkit::cluster::proxy::Proxy;
-use kvorum_testkit::os::binary::program_at_level;
 use kvorum_testkit::{Cluster, Connection, Shape, wait};
 
 use crate::support::{prepare, sharded, standalone, start};
 
 /// Makes a test of each way. The match does not compile if the table lacks an entrance.
 macro_rules! entrances {
-    ($($entrance:ident => [$($name:ident: $way:expr),+]),+ $(,)?) => {
+    ($($entrance:ident => [$($name:ident: $way:expr),*]),+ $(,)?) => {
         const _: fn(Entrance) = |entrance| match entrance {
             $(Entrance::$entrance)|+ => {}
         };
         $($(
             #[tokio::test]
             async fn $name() -> Result<()> {
-                check_duties(Entrance::$entrance, $way).await
+                check_duties($way).await
             }
-        )+)+
+        )*)+
     };
 }
 
@@ -32,7 +30,23 @@ entrances! {
     ServerLink => [remote_endpoint: Way::FollowerEndpoint, former_leader: Way::FormerLeader],
     ProxyLink => [proxy: Way::Proxy],
     LocalRead => [local_endpoint: Way::LeaderEndpoint],
-    Forward => [former_leader_without_links: Way::FormerLeader],
+    // It carries only the two commands of the next tests.
+    Forward => [],
+}
+
+#[tokio::test]
+async fn a_script_load_of_a_follower_is_paused_and_counted_by_the_leader() -> Result<()> {
+    let cluster = start(standalone()).await?;
+    let mut admin = Client::open(&cluster.leader(0).await?).await?;
+    let mut client = Client::open(&cluster.addr(cluster.follower_of(0).await?, 0)).await?;
+    admin.expect("CLIENT PAUSE 600000 WRITE", "OK").await?;
+    client.send("SCRIPT LOAD return(1)").await?;
+    ensure!(client.0.receive_within(Duration::from_millis(200)).await?.is_none(), "it was not held");
+    admin.expect("CLIENT UNPAUSE", "OK").await?;
+    let digest = client.receive().await?;
+    admin.expect(&format!("EVALSHA {} 0", digest.trim_matches('"')), "(integer) 1").await?;
+    ensure!(admin.call("INFO commandstats").await?.contains("script|load:calls=1,"));
+    Ok(())
 }
 
 #[tokio::test]
@@ -73,23 +87,14 @@ enum Way {
 }
 
 struct Scene {
-    entrance: Entrance,
     cluster: Cluster,
-    /// The data port that the cluster's first leader has.
-    first_leader: String,
     client: Client,
     /// On the leader's data port.
     admin: Client,
 }
 
-async fn check_duties(entrance: Entrance, way: Way) -> Result<()> {
+async fn check_duties(way: Way) -> Result<()> {
     let mut cluster = prepare(standalone().with_leader_endpoints())?;
-    if entrance == Entrance::Forward {
-        let earlier = program_at_level(Path::new(env!("CARGO_BIN_EXE_kvorum")), cluster.dir(), 2)?;
-        for number in cluster.numbers() {
-            cluster.set_program(number, &earlier);
-        }
-    }
     cluster.bring_up().await?;
     let first_leader = cluster.leader(0).await?;
     let [leader_endpoint, follower_endpoint, _] = cluster.leader_endpoints().await?;
@@ -111,7 +116,7 @@ async fn check_duties(entrance: Entrance, way: Way) -> Result<()> {
         client.expect("SET n 0", "OK").await?;
     }
     let admin = Client::open(&cluster.leader(0).await?).await?;
-    let mut scene = Scene { entrance, cluster, first_leader, client, admin };
+    let mut scene = Scene { cluster, client, admin };
     // First, because a former leader that applies a flush late would send another invalidation.
     scene.tracking().await.context("tracking")?;
     scene.submission_and_accounting().await.context("submission and accounting")?;
@@ -163,10 +168,7 @@ impl Scene {
         self.client.send("INCR n").await?;
         ensure!(self.client.0.receive_within(Duration::from_millis(100)).await?.is_none());
         self.admin.expect("ACL SETUSER default -incr", "OK").await?;
-        // A sender of `Forward` notices it at its next attempt. The others check when the pause ends.
-        if self.entrance != Entrance::Forward {
-            self.admin.expect("CLIENT UNPAUSE", "OK").await?;
-        }
+        self.admin.expect("CLIENT UNPAUSE", "OK").await?;
         let reply = self.client.receive().await?;
         ensure!(reply.starts_with("(error) NOPERM"), "{reply}");
         Ok(())
@@ -189,23 +191,18 @@ impl Scene {
 
     async fn monitor(&mut self) -> Result<()> {
         let leader = self.cluster.leader(0).await?;
-        let places = match self.entrance {
-            Entrance::Forward => [(leader, 0), (self.first_leader.clone(), 1)],
-            _ => [(leader, 1), (self.cluster.leader_port(1), 1)],
-        };
-        for (address, times) in places {
+        for address in [leader, self.cluster.leader_port(1)] {
             let mut monitor = Client::open(&address).await?;
             monitor.expect("MONITOR", "OK").await?;
             self.client.expect("SET written 1", "OK").await?;
             self.client.expect("GET read", "(nil)").await?;
-            let visible = if times == 0 { &mut self.admin } else { &mut self.client };
-            visible.expect("GET last", "(nil)").await?;
+            self.client.expect("GET last", "(nil)").await?;
             let mut lines = String::new();
             while !lines.contains("\"last\"") {
                 lines += &monitor.receive().await?;
             }
             let seen = ["\"written\"", "\"read\""].map(|key| lines.matches(key).count());
-            ensure!(seen == [times; 2], "{address}: {lines}");
+            ensure!(seen == [1; 2], "{address}: {lines}");
         }
         Ok(())
     }

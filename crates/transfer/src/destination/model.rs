@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 
 use kvorum_keyspace::{
-    Budget, EncodingLimits, Error as Rejection, ErrorRate, FEATURE_LEVEL, Feature, FeatureLevel,
-    FilterSettings, Keyspace, ModuleKind, NullSink, Outcome, Run, Settings,
+    Budget, EncodingLimits, Error as Rejection, ErrorRate, FEATURE_LEVEL, FilterSettings, Keyspace,
+    ModuleKind, NullSink, Outcome, Run, Settings,
 };
 
 use super::Target;
@@ -26,7 +26,6 @@ const MAX_CACHED_SIZES: usize = 1 << 16;
 /// The settings of the target that decide which values it accepts, and how large they are.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ValueLimits {
-    level: u16,
     /// The values of the [`encoding_settings`], where they are known.
     encoding: [Option<usize>; ENCODING_SETTINGS],
     filters: Option<FilterSettings>,
@@ -40,7 +39,7 @@ pub(crate) struct ValueLimits {
 impl ValueLimits {
     pub(crate) fn read(target: &Target, validation_bytes: u64) -> Result<ValueLimits> {
         target.leader(0).run(|connection| {
-            let info = Info::read(connection, &["server", "memory", "raft"])?;
+            let info = Info::read(connection, &["server", "memory"])?;
             let mut encoding = [None; ENCODING_SETTINGS];
             for (value, (name, _)) in
                 encoding.iter_mut().zip(encoding_settings(&mut EncodingLimits::default()))
@@ -50,7 +49,6 @@ impl ValueLimits {
             let by_memory = info.limit("server_memory").map(|bytes| bytes / 8);
             let by_setting: Option<u64> = setting(connection, "client-query-buffer-limit")?;
             Ok(ValueLimits {
-                level: info.number("raft_feature_level").unwrap_or(kvorum_keyspace::BASE_LEVEL),
                 encoding,
                 filters: filter_settings(connection)?,
                 request_bytes: by_memory.into_iter().chain(by_setting).min(),
@@ -124,15 +122,13 @@ pub(crate) struct ShardModel {
     limits: ValueLimits,
     /// The size of a string depends only on the lengths of key and value, and on whether it has a TTL.
     string_sizes: HashMap<(usize, usize, bool), KeySize>,
-    /// Measures the types that only the newest level reads, for a target that reports no level, such as Redis.
-    newest: Option<Box<ShardModel>>,
 }
 
 impl ShardModel {
     pub(crate) fn new(limits: ValueLimits, databases: u32) -> ShardModel {
         let databases = u16::try_from(databases.max(1)).unwrap_or(u16::MAX);
         let mut keyspace = Keyspace::new(Settings { databases, hash_seed: rand::random() });
-        keyspace.set_level(limits.level);
+        keyspace.set_level(FEATURE_LEVEL);
         let mut encoding =
             EncodingLimits { import: Some(kvorum_keyspace::ImportScope::all()), ..EncodingLimits::default() };
         for ((_, limit), value) in encoding_settings(&mut encoding).into_iter().zip(limits.encoding) {
@@ -142,7 +138,7 @@ impl ShardModel {
         keyspace.set_limits(encoding);
         let most = limits.validation_bytes;
         keyspace.set_budget(Budget { ceiling: most, room: most, ..Budget::NONE });
-        ShardModel { keyspace, limits, string_sizes: HashMap::new(), newest: None }
+        ShardModel { keyspace, limits, string_sizes: HashMap::new() }
     }
 
     pub(crate) fn used_bytes(&self) -> u64 {
@@ -151,12 +147,6 @@ impl ShardModel {
 
     /// Stores a key and removes it again. The model must hold no other keys.
     pub(crate) fn measure(&mut self, entry: &Entry) -> Result<KeyVerdict> {
-        if !self.limits.level.supports(Feature::Redis86)
-            && matches!(&entry.value, Value::Dump(dump) if dump.needs_level_3())
-        {
-            let limits = ValueLimits { level: FEATURE_LEVEL, ..self.limits };
-            return self.newest.get_or_insert_with(|| ShardModel::new(limits, 1).into()).measure(entry);
-        }
         let shape = match &entry.value {
             Value::Text(text) => Some((entry.key.len(), text.len(), entry.deadline_ms.is_some())),
             _ => None,
@@ -209,7 +199,7 @@ impl ShardModel {
         Ok(match outcome {
             Ok(()) => {
                 let reader = self.keyspace.reader(db as u16, 0, 0);
-                let bytes = reader.peek(key).map_or(0, |record| record.used_memory(key, self.limits.level));
+                let bytes = reader.peek(key).map_or(0, |record| record.used_memory(key, FEATURE_LEVEL));
                 KeyVerdict::Accepted(KeySize {
                     bytes,
                     slot_bytes: self.used_bytes().saturating_sub(before + bytes),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_keyspace::{Feature, FeatureLevel, ModuleKind};
+use kvorum_keyspace::ModuleKind;
 use kvorum_resp::client::Reply;
 use parking_lot::Mutex;
 
@@ -24,11 +24,6 @@ pub(crate) struct ModuleRequirements {
 }
 
 impl ModuleRequirements {
-    pub(crate) fn of_kvorum(level: u16) -> ModuleRequirements {
-        let missing = (!level.supports(Feature::ModuleTypes)).then_some("feature level 3");
-        ModuleRequirements { json: missing, probabilistic: missing }
-    }
-
     /// Adds what a Redis or Valkey server lacks.
     pub(crate) fn add_server(&mut self, hello: &Reply) {
         if release(hello, "ReJSON") < OLDEST_JSON && release(hello, "json") == 0 {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::OnceLock;
 
-use kvorum_keyspace::{DATABASES, FEATURE_LEVEL, SLOTS};
+use kvorum_keyspace::{DATABASES, FeatureLevel, SLOTS};
 use redis_protocol::redis_keyslot;
 
 use super::model::ValueLimits;
@@ -12,6 +12,7 @@ use super::modules::{self, ModuleRequirements, SkippedKeys};
 use super::series::{self, SeriesSupport};
 use super::{PinnedDatabases, Target};
 use crate::error::Result;
+use crate::error::TargetError;
 use crate::format::number;
 use crate::format::value::{RdbVersion, Value, kinds};
 use crate::net::connection::integer;
@@ -70,8 +71,6 @@ pub(crate) struct Router {
     pub(crate) value_limits: ValueLimits,
     /// The format of dumps for the target of an export; `None` for Kvorum.
     pub(crate) redis_version: Option<RdbVersion>,
-    /// The target's feature level; the newest if it reports none.
-    pub(crate) level: u16,
     pub(crate) series: SeriesSupport,
     pub(crate) modules: ModuleRequirements,
     pub(crate) skipped_keys: SkippedKeys,
@@ -94,7 +93,9 @@ impl Router {
             reply => reply.and_then(|reply| integer(reply.element(1))).unwrap_or(USUAL_DATABASES),
         };
         let info = leader.run(|connection| Info::read(connection, &["raft"]))?;
-        let level = info.number("raft_feature_level").unwrap_or(FEATURE_LEVEL);
+        if let Some(level) = info.number::<u16>("raft_feature_level").filter(|level| !level.is_served()) {
+            return Err(TargetError::UnservedLevel(level).into());
+        }
         Ok(Router {
             slots,
             databases,
@@ -104,9 +105,8 @@ impl Router {
             value_limits: ValueLimits::default(),
             redis_version: None,
             has_hidden_shards: false,
-            level,
-            series: SeriesSupport::of_kvorum(level),
-            modules: ModuleRequirements::of_kvorum(level),
+            series: SeriesSupport::FULL,
+            modules: ModuleRequirements::default(),
             skipped_keys: SkippedKeys::default(),
             joined_slots: OnceLock::new(),
         })
@@ -240,7 +240,7 @@ impl Router {
             _ if self.redis_version.is_some() => "requires standalone mode, or a mapping with --db",
             _ if db >= DATABASES.into() => "out of range on the target; map it with --db",
             PinnedDatabases::Denied => "requires the permission to run SELECT, or a mapping with --db",
-            _ => "requires `kvorum cluster enable-databases`, or a mapping with --db",
+            _ => "requires `kvorum cluster upgrade --finish`, or a mapping with --db",
         };
         Some(format!("data in database {db} ({remedy})"))
     }
@@ -513,7 +513,6 @@ pub(crate) mod tests {
             value_limits: ValueLimits::default(),
             redis_version: None,
             has_hidden_shards: false,
-            level: FEATURE_LEVEL,
             series: SeriesSupport::FULL,
             modules: ModuleRequirements::default(),
             skipped_keys: SkippedKeys::default(),
@@ -583,7 +582,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_pinned_database_takes_all_its_commands_on_one_shard() {
-        assert!(routed(true, 3, "SET a 1").contains("kvorum cluster enable-databases"));
+        assert!(routed(true, 3, "SET a 1").contains("kvorum cluster upgrade --finish"));
         let mut router = Router { databases: 16, pinned_databases: PinnedDatabases::Usable, ..router(true) };
         router.slots.pins_databases = true;
         for command in ["MSET a 1 b 2", "RENAME a b", "SET b 1", "COPY a b"] {

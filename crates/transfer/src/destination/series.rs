@@ -1,11 +1,10 @@
 //! Which time series a target can hold, and which commands on them cannot be replayed.
 
-use kvorum_keyspace::{Feature, FeatureLevel};
 use kvorum_resp::client::Reply;
 
 use super::modules;
 use super::route::is_any;
-use crate::format::value::{SERIES_BELOW_LEVEL_3, Value};
+use crate::format::value::Value;
 
 /// The first release of RedisTimeSeries that reads each version of its format, as HELLO reports it.
 const FORMATS: [(u32, u16); 3] = [(80_600, 9), (11_200, 8), (10_800, 7)];
@@ -21,14 +20,6 @@ pub(crate) enum SeriesSupport {
 impl SeriesSupport {
     pub(crate) const FULL: SeriesSupport = SeriesSupport::UpTo(FORMATS[0].1);
     const NO_MODULE: SeriesSupport = SeriesSupport::Missing("time series (require RedisTimeSeries 1.8)");
-
-    pub(crate) fn of_kvorum(level: u16) -> SeriesSupport {
-        if level.supports(Feature::Redis86) {
-            SeriesSupport::FULL
-        } else {
-            SeriesSupport::Missing(SERIES_BELOW_LEVEL_3)
-        }
-    }
 
     pub(crate) fn of_redis(hello: &Reply) -> SeriesSupport {
         let release = modules::release(hello, "timeseries");

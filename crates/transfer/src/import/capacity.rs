@@ -4,8 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_keyspace::{Feature, FeatureLevel};
-
 use super::Args;
 use super::footprint::Footprint;
 use crate::destination::Target;
@@ -114,7 +112,7 @@ impl Capacity {
                 used: used.unwrap_or(0),
                 limit: info.limit("maxmemory"),
             });
-            capacity.has_import_margin = level.is_some_and(|level| level.supports(Feature::AllocatedSizes));
+            capacity.has_import_margin = level.is_some();
             capacity.evicts |= info.text("maxmemory_policy").is_some_and(|policy| policy != "noeviction");
             capacity.evicted_keys += info.number::<u64>("evicted_keys").unwrap_or(0);
         }

@@ -2,9 +2,7 @@
 //!
 //! Callers pass the databases and names of the source; the selection is applied here.
 
-use std::sync::{Arc, Once};
-
-use kvorum_keyspace::{Feature, FeatureLevel};
+use std::sync::Arc;
 
 use super::findings::Findings;
 use super::progress::Gauge;
@@ -14,7 +12,6 @@ use crate::error::{Result, SourceError};
 use crate::export::libraries::name_of;
 use crate::format::aof::Command;
 use crate::format::rdb::{Entry, Record};
-use crate::format::value::Value;
 use crate::report::{quoted, warn};
 use crate::selection::commands::{SelectedEffect, selected_effects};
 use crate::selection::rules::LostRules;
@@ -60,15 +57,6 @@ pub(super) fn on_target(router: &Router, mut entry: Entry) -> Option<Entry> {
     router.rule_filter().strip(&mut entry);
     if let Some((series, version)) = entry.value.series_mut().zip(router.series.version()) {
         series.head.limit_version(version);
-    }
-    if let Value::Dump(dump) = &mut entry.value
-        && !router.level.supports(Feature::Redis86)
-        && dump.hide_idempotency()
-    {
-        static WARNING: Once = Once::new();
-        WARNING.call_once(|| {
-            warn("streams lose any idempotency state below feature level 3, so a retried XADD may add a duplicate");
-        });
     }
     match router.selection().apply(Record::Key(entry))? {
         Record::Key(entry) => Some(entry),

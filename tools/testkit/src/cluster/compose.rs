@@ -24,9 +24,6 @@ const SHARDS: u16 = 3;
 const BASE_PORT: u16 = 7100;
 /// The file for users.
 const FILE: &str = "deploy/docker/docker-compose.yml";
-/// That file as version 0.1 had it, and what makes today's image act as an earlier one.
-const RELEASED_FILES: [&str; 2] =
-    ["tests/released/docker-compose.yml", "tests/released/docker-compose.level.yml"];
 
 /// A cluster in containers.
 #[derive(Debug)]
@@ -57,26 +54,11 @@ impl Compose {
         Ok(compose)
     }
 
-    /// Like [`up`](Self::up), with the compose file of version 0.1.
-    ///
-    /// # Errors
-    /// Like [`up`](Self::up).
-    pub fn released(program: &Path) -> Result<Compose> {
-        let compose = Compose::new(program, 3, RELEASED_FILES.to_vec(), &[])?;
-        compose.compose(&["up", "--detach"])?;
-        Ok(compose)
-    }
-
-    /// Runs `up` with today's compose file, and with `--wait` if this machine's compose has that option.
+    /// Runs `up`, with `--wait` if this machine's compose has that option.
     ///
     /// # Errors
     /// When the command fails, with its output.
-    pub fn up_again(&mut self) -> Result<()> {
-        self.files = vec![FILE];
-        self.up_and_wait()
-    }
-
-    fn up_and_wait(&self) -> Result<()> {
+    pub fn up_and_wait(&self) -> Result<()> {
         let can_wait = succeed(program()?.args(["up", "--help"]))?.contains("--wait");
         self.compose(&["up", "--remove-orphans", if can_wait { "--wait" } else { "--detach" }]).map(drop)
     }
@@ -190,11 +172,23 @@ impl Compose {
         self.compose(&["up", "--detach", "--no-deps", &Compose::service(number)]).map(drop)
     }
 
-    /// Deletes the data of a server that does not run.
-    fn wipe(&self, number: u16) -> Result<()> {
+    /// The folder of a server's data on this machine.
+    ///
+    /// # Errors
+    /// When its container does not exist.
+    pub fn volume(&self, number: u16) -> Result<PathBuf> {
         const VOLUME: &str = "{{range .Mounts}}{{if eq .Destination \"/data\"}}{{.Source}}{{end}}{{end}}";
         let data = PathBuf::from(self.inspect(&Compose::service(number), VOLUME)?);
         ensure!(data.is_absolute(), "server {number} has no volume");
+        Ok(data)
+    }
+
+    /// Deletes the data of a server that does not run.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn wipe(&self, number: u16) -> Result<()> {
+        let data = self.volume(number)?;
         for entry in std::fs::read_dir(&data).with_context(|| format!("{}", data.display()))? {
             let entry = entry?;
             if entry.file_type()?.is_dir() {

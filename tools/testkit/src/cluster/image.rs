@@ -47,7 +47,6 @@ pub fn make(program: &Path, tag: &str, base: &str) -> Result<()> {
     // The files that the Dockerfile's build stage would make.
     std::fs::create_dir(root.join("data"))?;
     std::fs::create_dir_all(root.join("image/usr/local/bin"))?;
-    std::os::unix::fs::symlink("usr/local/bin/kvorum", root.join("image/kvorum"))?;
     // Removes the line tables, which are most of the file.
     let stripped = root.join("image/usr/local/bin/kvorum");
     succeed(Command::new("strip").arg("--strip-debug").arg("-o").arg(stripped).arg(program))?;

@@ -280,7 +280,7 @@ impl Cluster {
             let own = format!("sentinel-port = {}\n", cluster.ports.sentinel() + number - 1);
             text = text.replace(&usual, &own);
             if cluster.shape.leader_ports {
-                text.push_str(&format!("leader-port = {}\n", base + LEADER_PORTS + number));
+                text.push_str(&format!("endpoint-port = {}\n", base + LEADER_PORTS + number));
             }
             if cluster.shape.unix_sockets {
                 text.push_str(&format!("unixsocket = \"{}\"\n", cluster.unix_socket(number)));

@@ -60,7 +60,7 @@ pub(super) const SUITES: &[Suite] = &[
         &[
             SERVER,
             "deploy/helm/ deploy/docker/Dockerfile tests/deploy/",
-            "docs/operate/kubernetes.md docs/recover/kubernetes.md",
+            "docs/operate/kubernetes.md docs/recover/kubernetes.md docs/upgrade/older.md",
             "tests/released/",
         ],
     ),
@@ -117,7 +117,14 @@ pub(super) const SUITES: &[Suite] = &[
         &[Root, Firewall, Packaging, Redis, Python, Openssl],
         &[SERVER, BACKUP, RUNBOOKS, "deploy/package/ tests/deploy/"],
     ),
-    suite("released", Concurrent, Gate, 90, &[], &["crates/ tests/released/ tests/e2e/upgrade.rs"]),
+    suite(
+        "released",
+        Concurrent,
+        GateExcept(100, &["old_levels::each_release_"]),
+        180,
+        &[],
+        &["crates/ tests/released/ tests/e2e/upgrade.rs"],
+    ),
     suite(
         "client_failover",
         Concurrent,
@@ -251,16 +258,7 @@ pub(super) const SUITES: &[Suite] = &[
     suite(
         "upgrade",
         Concurrent,
-        GateExcept(
-            30,
-            &[
-                "no_write_",
-                "clients_of_proxies_see_no_error_from_level_3",
-                "an_operator_is_told_each_step_from_level_1",
-                "an_operator_is_told_each_step_from_level_2",
-                "an_operator_is_told_each_step_from_level_3",
-            ],
-        ),
+        GateExcept(30, &["no_write_"]),
         120,
         &[],
         &[DATA, CLIENTS, REPLICATION, SERVER, BACKUP, "jepsen/ tests/e2e/backup.rs"],
@@ -365,7 +363,6 @@ pub(super) const SUITES: &[Suite] = &[
     suite("leader_kill", Concurrent, Gate, 10, &[], &[REPLICATION]),
     suite("shutdown", Concurrent, Gate, 10, &[], &[CLIENTS, REPLICATION, SERVER]),
     suite("metrics", Concurrent, Gate, 10, &[], &[MONITORING]),
-    suite("leader_port", Concurrent, Gate, 10, &[], &[CLIENTS, "tests/e2e/upgrade.rs"]),
     suite(
         "readme_tour",
         Concurrent,

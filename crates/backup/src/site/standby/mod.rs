@@ -131,7 +131,7 @@ impl Standby {
     /// A standby that does nothing until it is [started](Self::start).
     pub fn new(node: Node, config: StandbyConfig) -> Standby {
         // A full primary is above its limit by its last writes, and has to fit a server of the same size.
-        let data_limit = node.config().data_memory.at(node.config().build.level);
+        let data_limit = node.config().data_memory;
         let memory_limit_bytes = data_limit.saturating_add(data_limit / 4);
         let status = StandbyStatus { started_ms: now_ms(), memory_limit_bytes, ..StandbyStatus::default() };
         Standby(Arc::new(Shared {

@@ -19,8 +19,8 @@ pub use leave::{BlockedLeave, LeaveError, blocked_leaves, check_leave};
 pub use rebalance::is_rebalancing;
 
 use crate::{
-    Feature, FeatureLevel, MetaCommand, REPLICAS_PER_SERVER, Replica, ReplicaId, ServerId, ServerState,
-    Shard, ShardId, ShortageCause, Stage, Topology,
+    MetaCommand, REPLICAS_PER_SERVER, Replica, ReplicaId, ServerId, ServerState, Shard, ShardId,
+    ShortageCause, Stage, Topology,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -405,7 +405,7 @@ fn keepable<'a>(topology: &Topology, shard: &'a Shard) -> Option<&'a Replica> {
         return None;
     }
     let leaving = shard.replicas.iter().find(|replica| replica.stage == Stage::Outgoing)?;
-    (topology.level.supports(Feature::KeepReplica) && !is_lost(topology, leaving)).then_some(leaving)
+    (!is_lost(topology, leaving)).then_some(leaving)
 }
 
 /// Steps for leaving replicas that their shards have come to need, for the wanted count or for a majority.

@@ -3,7 +3,7 @@
 //! They come to an end, because no kind of step undoes what an earlier kind in [`next_step`] has achieved.
 
 use super::{Fits, Load, Step, is_quiet};
-use crate::{Feature, FeatureLevel, Replica, ReplicaId, ServerId, Shard, ShardId, Topology};
+use crate::{Replica, ReplicaId, ServerId, Shard, ShardId, Topology};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Whether automatic rebalancing has a step left.
@@ -13,8 +13,7 @@ pub fn is_rebalancing(topology: &Topology, fits: Fits<'_>) -> bool {
 
 /// While a server restarts or shards change, the counts are about to change again, so moves would be wasted.
 pub(super) fn runs_unasked(topology: &Topology) -> bool {
-    topology.level.supports(Feature::AutomaticPlacement)
-        && topology.moves.queue.is_empty()
+    topology.moves.queue.is_empty()
         && topology.all_replicas().all(|(shard, replica)| !shard.leaving && topology.is_up(replica.server))
 }
 

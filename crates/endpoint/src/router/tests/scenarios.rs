@@ -375,8 +375,6 @@ async fn refusals_reach_the_client_and_are_not_retried() {
     *fixture.network.refusal.lock() = None;
     sleep(HOLD).await;
     assert!(fixture.links.is_empty());
-    fixture.change_view(|view| view.level = 2);
-    assert_eq!(send(&fixture.router, "GET a").await.1, Outcome::Refused(kvorum_cluster::needs_upgrade(3)));
 }
 
 #[derive(Default)]

@@ -1,11 +1,11 @@
 //! Changes the users of the cluster. This server works out the new users, and the meta group stores them if the old ones are still there.
 
 use super::{Author, Users};
-use crate::acl::{DEFAULT, User, UserMap, absent, to_text};
+use crate::acl::{DEFAULT, User, UserMap, to_text};
 use crate::route::{CLUSTER_DOWN, UNKNOWN};
 use crate::stats::clock::{self, wall_time};
 use futures::future::BoxFuture;
-use kvorum_cluster::{Feature, FeatureLevel, UserChange, UserChanges, needs_upgrade};
+use kvorum_cluster::{UserChange, UserChanges};
 use kvorum_keyspace::Error;
 use kvorum_node::{Node, UsersError};
 use std::collections::BTreeSet;
@@ -89,17 +89,9 @@ pub(crate) async fn change<T>(
     }
 }
 
-/// The store of a node's cluster. It rejects rules that some servers may misread.
+/// The store of a node's cluster.
 pub(crate) fn store_of(node: Node) -> UserStore {
-    Box::new(move |changes| {
-        let is_upgraded = node.view().is_some_and(|view| view.topology.level.supports(Feature::Redis86));
-        let mut rules = changes.values().flat_map(|change| &change.to).flat_map(|user| &user.rules);
-        if !is_upgraded && rules.any(|rule| absent::has_new_denial(rule)) {
-            let error = UsersError::Refused(needs_upgrade(Feature::Redis86.level()));
-            return Box::pin(std::future::ready(Err(error)));
-        }
-        node.change_users(changes)
-    })
+    Box::new(move |changes| node.change_users(changes))
 }
 
 /// Gives `default` this password, as `requirepass` does.

@@ -7,7 +7,7 @@ use super::Users;
 use super::change::{Scope, change, replace, set_password, store_of};
 use crate::acl::file::AclFile;
 use crate::acl::{DEFAULT, Hash, UserMap};
-use kvorum_cluster::{Feature, FeatureLevel};
+use kvorum_cluster::FeatureLevel;
 use kvorum_config::{Password, Settings, replace_file};
 use kvorum_node::Node;
 use serde::{Deserialize, Serialize};
@@ -85,9 +85,7 @@ pub(crate) fn offer(
             node.server().server_id.and_then(|id| view.topology.server(id).cloned())
         };
         let has_users = |view: &Option<Arc<_>>| {
-            view.as_deref().is_some_and(|view| {
-                is_member(view).is_some() && view.topology.level.supports(Feature::AclUsers)
-            })
+            view.as_deref().is_some_and(|view| is_member(view).is_some() && view.topology.level.is_served())
         };
         let Some(view) = views.wait_for(has_users).await.ok().and_then(|view| view.clone()) else { return };
         let has_joined = is_new && is_member(&view).is_some_and(|server| server.hex.is_some());

@@ -238,10 +238,7 @@ impl Channels {
             return None;
         }
         let remote = self.remote.read();
-        Some(remote.select(|id, peer| {
-            matching(&peer.tables, channel, false).any(|(_, it)| it.endpoint > 0)
-                && (self.resends.is_on() || remote.is_alive(id))
-        }))
+        Some(remote.select(|_, peer| matching(&peer.tables, channel, false).any(|(_, it)| it.endpoint > 0)))
     }
 
     /// Whether any other server has announced a subscription, or a proxy has one.

@@ -23,8 +23,6 @@ pub(crate) enum Gap {
     Reported,
     #[error("no server has accepted the proxy's subscriptions for a long time")]
     NoServer,
-    #[error("the subscription began below feature level 4, and has moved to another connection")]
-    Unshared,
 }
 
 #[derive(Debug, Default)]

@@ -67,8 +67,6 @@ pub(crate) struct Channels {
     node_ports: RwLock<Arc<[u16]>>,
     pub(crate) announcements: Announcements,
     pub(crate) gaps: Gaps,
-    /// Whether the cluster's feature level lets servers resend messages.
-    pub(crate) resends: Flag,
     /// Whether the subscribers of data ports are announced, as they are in standalone mode.
     shares_data_ports: AtomicBool,
     /// Whether another server has announced monitors. Every command checks it.
@@ -140,7 +138,6 @@ impl Channels {
             node_ports: RwLock::default(),
             announcements: Announcements::default(),
             gaps: Gaps::default(),
-            resends: Flag::default(),
             shares_data_ports: AtomicBool::default(),
             has_remote_monitors: Flag::default(),
         }
@@ -318,30 +315,25 @@ pub(crate) fn matching<'a, T>(
     by_name.into_iter().chain(by_pattern.map(|(pattern, entry)| (Some(pattern), entry)))
 }
 
-/// Puts a message into the outboxes of these clients. Disconnects those whose outbox is full. Proxies also get its ID.
+/// Puts a message into the outboxes of these clients. Disconnects those whose outbox is full.
 pub(crate) fn send<'a>(
     clients: impl Iterator<Item = &'a Arc<Client>>,
     pattern: Option<&Bytes>,
     publication: &Publication,
     most: usize,
 ) {
-    let Publication { channel, message, sharded, id, .. } = publication;
+    let Publication { channel, message, sharded, .. } = publication;
     let parts: &[&[u8]] = match pattern {
         Some(pattern) => &[b"pmessage", pattern, channel, message],
         None => &[if *sharded { b"smessage" } else { b"message" }, channel, message],
     };
-    let mut encoded: [[Option<RespSink>; 2]; 2] = Default::default();
+    let mut encoded: [Option<RespSink>; 2] = Default::default();
     for client in clients {
         let protocol = client.protocol();
-        let id = id.filter(|_| client.is_internal.is_on());
-        let id_parts = usize::from(id.is_some());
-        let message = encoded[usize::from(protocol == Protocol::Resp3)][id_parts].get_or_insert_with(|| {
+        let message = encoded[usize::from(protocol == Protocol::Resp3)].get_or_insert_with(|| {
             let mut out = RespSink::new(protocol);
-            out.push(parts.len() + id_parts);
+            out.push(parts.len());
             parts.iter().for_each(|part| out.bulk(part));
-            if let Some(id) = id {
-                out.bulk(&order::encode(id.publisher, id.sequence));
-            }
             out
         });
         client.send(message.bytes(), most);

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 /// How many recent publishers a [`Cursor`] remembers at least.
 const CURSOR_PUBLISHERS: usize = 8192;
-/// How many recent publishers a proxy remembers at least for each subscriber that has its own connection.
-const SUBSCRIBER_PUBLISHERS: usize = 256;
 
 /// How far a server or a feed has come with each publisher.
 pub(crate) type Cursor = Sequences<CURSOR_PUBLISHERS>;
@@ -19,28 +17,6 @@ pub(super) fn encode(publisher: u64, sequence: u64) -> [u8; 16] {
 fn decode(encoded: &[u8]) -> Option<(u64, u64)> {
     let id = u128::from_be_bytes(encoded.try_into().ok()?);
     Some(((id >> 64) as u64, id as u64))
-}
-
-/// The messages that a subscriber with its own connection has received. Its next server may lag behind the last one.
-#[derive(Debug, Default)]
-pub(crate) struct Delivered {
-    latest: Sequences<SUBSCRIBER_PUBLISHERS>,
-    /// Only these filter. On one connection, an ID repeats for each matching pattern, and the messages of
-    /// different clients of a server arrive in any order.
-    before_reconnect: Sequences<SUBSCRIBER_PUBLISHERS>,
-}
-
-impl Delivered {
-    pub(crate) fn reconnect(&mut self) {
-        self.before_reconnect = self.latest.clone();
-    }
-
-    /// Records a message by its encoded ID, and returns whether the subscriber gets it.
-    pub(crate) fn admit(&mut self, encoded: &[u8]) -> bool {
-        let Some((publisher, sequence)) = decode(encoded) else { return true };
-        self.latest.record(publisher, sequence);
-        !self.before_reconnect.covers(publisher, sequence)
-    }
 }
 
 /// The highest sequence number of each of the last `N` to `2 * N` publishers.
@@ -90,16 +66,6 @@ impl<const N: usize> Sequences<N> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_subscriber_drops_old_messages_only_after_a_reconnect() {
-        let id = |sequence| encode(1, sequence);
-        let mut delivered = Delivered::default();
-        assert_eq!([5, 5, 4].map(|sequence| delivered.admit(&id(sequence))), [true; 3]);
-        delivered.reconnect();
-        assert_eq!([4, 5, 6, 6].map(|sequence| delivered.admit(&id(sequence))), [false, false, true, true]);
-        assert!(delivered.admit(b""));
-    }
 
     #[test]
     fn only_inactive_publishers_are_forgotten() {

@@ -13,7 +13,7 @@ const MALFORMED: Error = Error::new("ERR malformed tracking subscription");
 /// The size of a record without its key.
 pub(super) const RECORD_BYTES: usize = 9;
 
-/// Tells a flush from a loss of changes. Version 0.3 neither sends nor reads it.
+/// Tells a flush from a loss of changes.
 pub(super) const BY_COMMAND: &[u8] = b"command";
 
 /// The numbers are part of the link protocol.

@@ -116,13 +116,13 @@ fn users(Call { context, out, .. }: Call<'_>) -> Answer {
 fn list(Call { context, out, .. }: Call<'_>) -> Answer {
     let users = context.port.server.users.all();
     out.array(users.len());
-    users.values().for_each(|user| out.bulk(&user.shown(context.level()).line()));
+    users.values().for_each(|user| out.bulk(&user.shown().line()));
     DONE
 }
 
 fn getuser(Call { args, context, out, .. }: Call<'_>) -> Answer {
     match context.port.server.users.get(args[2]) {
-        Some(user) => user.shown(context.level()).describe(out),
+        Some(user) => user.shown().describe(out),
         None => out.null(),
     }
     DONE

@@ -223,7 +223,7 @@ impl Migration {
         refusal.or((!keys.is_empty()).then_some(CHANGING)).map_or(Ok(target.is_some()), Err)
     }
 
-    /// Returns the error of each key that the target has refused. Valkey 9 and feature level 2 get a second payload in their own format.
+    /// Returns the error of each key that the target has refused. Valkey 9 gets a second payload in its own format.
     async fn send(
         &self,
         target: &mut Client,

@@ -1,20 +1,13 @@
 //! The Redis modules whose commands are built in, as clients probe for them, and those that are not supported.
 
 use crate::acl::absent;
-use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_keyspace::command::modules::{MODULES, Module};
-use kvorum_keyspace::command::series;
 use kvorum_keyspace::{Args, Error, Sink};
 
-/// Clients choose their commands by this list, so a new module appears only once the cluster accepts its commands.
-fn listed(level: u16) -> impl Iterator<Item = &'static Module> {
-    MODULES.iter().filter(move |module| module.name == series::MODULE || level.supports(Feature::ModuleTypes))
-}
-
 /// The reply of MODULE LIST, which HELLO includes.
-pub(in crate::command) fn write_list(level: u16, out: &mut dyn Sink) {
-    out.array(listed(level).count());
-    for module in listed(level) {
+pub(in crate::command) fn write_list(out: &mut dyn Sink) {
+    out.array(MODULES.len());
+    for module in MODULES {
         out.map(4);
         out.bulk(b"name");
         out.bulk(module.name.as_bytes());
@@ -28,9 +21,9 @@ pub(in crate::command) fn write_list(level: u16, out: &mut dyn Sink) {
 }
 
 /// The `modules` section of INFO.
-pub(in crate::command) fn info_section(level: u16) -> String {
+pub(in crate::command) fn info_section() -> String {
     let mut section = "# Modules\r\n".to_owned();
-    for Module { name, version, .. } in listed(level) {
+    for Module { name, version, .. } in MODULES {
         section +=
             &format!("module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n");
     }

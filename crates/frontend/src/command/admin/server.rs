@@ -4,7 +4,7 @@ use crate::command::endpoint::leaders;
 use crate::command::{
     Answer, Call, DONE, DeferredReply, ProxyStep, at_once, help, in_order, integer, observing, reply, serve,
 };
-use crate::port::redis_version;
+use crate::port::REDIS_VERSION;
 use crate::stats::clock::wall_time;
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use tracing::info;
@@ -96,7 +96,7 @@ fn shutdown(Call { args, context, out, .. }: Call<'_>) -> Answer {
 }
 
 /// LOLWUT: only the version line.
-fn lolwut(Call { args, context, out, .. }: Call<'_>) -> Answer {
+fn lolwut(Call { args, out, .. }: Call<'_>) -> Answer {
     if let [_, option, version, sizes @ ..] = args
         && option.eq_ignore_ascii_case(b"version")
     {
@@ -108,13 +108,13 @@ fn lolwut(Call { args, context, out, .. }: Call<'_>) -> Answer {
         };
         sizes.iter().take(sizes_read).try_for_each(|size| integer(size).map(drop))?;
     }
-    out.verbatim("txt", format!("Redis ver. {}\n", redis_version(context.level())).as_bytes());
+    out.verbatim("txt", format!("Redis ver. {REDIS_VERSION}\n").as_bytes());
     DONE
 }
 
 /// MODULE LIST: modules cannot be loaded.
-fn list(Call { context, out, .. }: Call<'_>) -> Answer {
-    super::modules::write_list(context.level(), out);
+fn list(Call { out, .. }: Call<'_>) -> Answer {
+    super::modules::write_list(out);
     DONE
 }
 

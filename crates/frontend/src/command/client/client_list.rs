@@ -15,7 +15,7 @@ const NO_SUCH_CLIENT: Error = Error::new("ERR No such client");
 
 /// Whether the command covers the cluster.
 fn spans_servers(call: &Call<'_>) -> bool {
-    call.session.role.sees_all_clients(call.context.port, &call.session.client)
+    call.session.role.sees_all_clients()
 }
 
 fn in_cluster(

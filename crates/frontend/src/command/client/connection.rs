@@ -4,7 +4,7 @@ use crate::acl::DEFAULT;
 use crate::command::endpoint::topology;
 use crate::command::session::Session;
 use crate::command::{Answer, Call, DONE, Next, ProxyStep, at_once, check_name, in_order, integer, serve};
-use crate::port::{Port, redis_version};
+use crate::port::{Port, REDIS_VERSION};
 use kvorum_cluster::Mode;
 use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
 use kvorum_resp::{Protocol, RespSink};
@@ -117,7 +117,7 @@ fn hello(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         Mode::Standalone => "standalone",
     };
     let role = if context.is_master() && !context.port.shows_replacement() { "master" } else { "replica" };
-    session.greet(args, context.port, context.level(), (mode, Some(role)), out)?;
+    session.greet(args, context.port, (mode, Some(role)), out)?;
     DONE
 }
 
@@ -219,7 +219,6 @@ impl Session {
         &mut self,
         args: Args<'_>,
         port: &Port,
-        level: u16,
         (mode, role): (&str, Option<&str>),
         out: &mut RespSink,
     ) -> Outcome {
@@ -260,7 +259,7 @@ impl Session {
         out.bulk(b"server");
         out.bulk(b"redis");
         out.bulk(b"version");
-        out.bulk(redis_version(level).as_bytes());
+        out.bulk(REDIS_VERSION.as_bytes());
         out.bulk(b"proto");
         out.int(protocol.number());
         out.bulk(b"id");
@@ -274,7 +273,7 @@ impl Session {
         out.bulk(b"modules");
         // A Sentinel has no role, and no data.
         if role.is_some() {
-            crate::command::admin::modules::write_list(level, out)
+            crate::command::admin::modules::write_list(out)
         } else {
             out.array(0)
         }

@@ -5,7 +5,7 @@
 
 use super::slots::{Here, format_ranges, master_id, slot};
 use crate::command::{Answer, Call, DONE, DeferredReply, reply};
-use kvorum_cluster::{Feature, FeatureLevel, MoveEnd, SlotSet, Transfer, needs_upgrade};
+use kvorum_cluster::{MoveEnd, SlotSet, Transfer};
 use kvorum_keyspace::{Args, Error, Sink};
 use kvorum_node::{MigrationStats, Reshard};
 use std::collections::BTreeSet;
@@ -93,9 +93,6 @@ fn cancel(Here { node, view, shard }: Here, task: Option<&TaskId>, out: &mut dyn
     if ids.is_empty() {
         out.int(0);
         return DONE;
-    }
-    if !view.topology.level.supports(Feature::Redis86) {
-        return Err(Error::owned(needs_upgrade(Feature::Redis86.level())));
     }
     let tasks = if task.is_some() { 1 } else { ids.len() };
     DeferredReply::of_change(async move {

@@ -1,17 +1,16 @@
 //! The role of a replica, and waiting for others: ROLE, REPLICAOF, WAIT and WAITAOF.
 
 use crate::command::deferred_reply::Reply;
-use crate::command::role::ReplicationSource;
 use crate::command::session::Session;
 use crate::command::{
     Answer, Call, DONE, DeferredReply, at_once, in_order, integer, observing, reply, serve,
 };
 use crate::route::addressing::Addressing;
 use futures::FutureExt;
-use kvorum_cluster::{Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShardId, ShownRole, View};
+use kvorum_cluster::{Mode, Replica as ReplicaSpec, ReplicaId, Shard, ShownRole, View};
+use kvorum_endpoint::Router;
 use kvorum_endpoint::round::{self, Wait};
 use kvorum_keyspace::{Command, Error, Sink};
-use kvorum_node::{Node, ReplicaCount, WaitKind};
 use std::time::Duration;
 
 pub(in crate::command) static COMMANDS: &[Command] = &[
@@ -113,8 +112,8 @@ pub(in crate::command) fn others<'a>(
 }
 
 fn wait(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    let source = session.role.replication_source(context, &session.client);
-    if matches!(source, ReplicationSource::Replica) && !context.is_master() {
+    let links = session.role.links_for_wait(context, &session.client);
+    if links.is_none() && !context.is_master() {
         return Err(Error::new(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured \
              to be writable (which is not the default) writes to replicas are just local and are not propagated.",
@@ -123,8 +122,8 @@ fn wait(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let replicas = integer(args[1])?;
     let replicas = usize::try_from(replicas).unwrap_or(0);
     let timeout = parse_timeout(args[2])?;
-    if let Some(answer) = wait_remotely(session, source, Wait::Replicas(replicas), timeout) {
-        return answer;
+    if let Some(router) = links {
+        return wait_at_leaders(session, &router, Wait::Replicas(replicas), timeout);
     }
     let Some(replica) = context.replica else {
         out.int(0);
@@ -148,9 +147,9 @@ fn waitaof(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let replicas = integer(args[2]).ok().and_then(|replicas| usize::try_from(replicas).ok());
     let replicas = replicas.ok_or(Error::new("ERR value is out of range, must be positive"))?;
     let timeout = parse_timeout(args[3])?;
-    let source = session.role.replication_source(context, &session.client);
-    if let Some(answer) = wait_remotely(session, source, Wait::OnDisk { local, replicas }, timeout) {
-        return answer;
+    let links = session.role.links_for_wait(context, &session.client);
+    if let Some(router) = links {
+        return wait_at_leaders(session, &router, Wait::OnDisk { local, replicas }, timeout);
     }
     if !context.is_master() {
         return Err(Error::new(
@@ -178,45 +177,14 @@ fn waitaof(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     until(timeout, count).answer()
 }
 
-/// Asks the leaders that have the client's writes, unless the port's own replica has them.
-fn wait_remotely(
-    session: &Session,
-    source: ReplicationSource,
-    what: Wait,
-    timeout: Option<Duration>,
-) -> Option<Answer> {
-    let later = match source {
-        ReplicationSource::Replica => return None,
-        ReplicationSource::Leader(node, shard) => {
-            until(timeout, |timeout| wait_at_leader(node.clone(), shard, what, timeout))
-        }
-        ReplicationSource::Links(router) => {
-            let count = |timeout| {
-                let shards = session.written_shards.clone();
-                round::wait(router.clone(), session.batch_options(), shards, what, timeout)
-                    .map(|encoded| reply(move |out| out.encoded(&encoded)))
-            };
-            DeferredReply { is_remote: true, ..until(timeout, count) }
-        }
+/// Asks the leaders that have the client's writes.
+fn wait_at_leaders(session: &Session, router: &Router, what: Wait, timeout: Option<Duration>) -> Answer {
+    let count = |timeout| {
+        let shards = session.written_shards.clone();
+        round::wait(router.clone(), session.batch_options(), shards, what, timeout)
+            .map(|encoded| reply(move |out| out.encoded(&encoded)))
     };
-    Some(later.answer())
-}
-
-async fn wait_at_leader(node: Node, shard: ShardId, what: Wait, timeout: Option<Duration>) -> Reply {
-    let (kind, wanted) = match what {
-        Wait::Replicas(followers) => (WaitKind::Applied, ReplicaCount { followers, leader_disk: false }),
-        Wait::OnDisk { local, replicas } => {
-            (WaitKind::OnDisk, ReplicaCount { followers: replicas, leader_disk: local })
-        }
-    };
-    let count = node.wait_at_leader(shard, kind, wanted, timeout).await;
-    reply(move |out| {
-        if kind == WaitKind::OnDisk {
-            out.array(2);
-            out.int(count.leader_disk.into());
-        }
-        out.count(count.followers);
-    })
+    DeferredReply { is_remote: true, ..until(timeout, count) }.answer()
 }
 
 /// Replies with the count when it is high enough, after the time-out, or after CLIENT UNBLOCK.

@@ -6,7 +6,7 @@ use crate::command::{Answer, Call, DeferredReply, Reply, reply};
 use crate::route::CLUSTER_DOWN;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use kvorum_cluster::{Feature, FeatureLevel, ShardId, needs_upgrade};
+use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::series::{self, MAX_REPLY_BYTES, Search, TOO_LARGE};
 use kvorum_keyspace::{ArgVec, Error, Sink};
 use kvorum_node::{Batch, ForwardError, ForwardedClient, Node, Reservation};
@@ -92,9 +92,6 @@ impl Gathering {
     async fn parts(&self) -> Result<Vec<Bytes>, Error> {
         let view = self.node.views().borrow().clone().ok_or(Error::new(CLUSTER_DOWN))?;
         let topology = &view.topology;
-        if !topology.level.supports(Feature::TimeSeries) {
-            return Err(Error::owned(needs_upgrade(Feature::TimeSeries.level())));
-        }
         let owners = topology
             .shards
             .iter()

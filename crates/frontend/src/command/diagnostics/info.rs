@@ -12,7 +12,7 @@ use crate::command::endpoint::servers::Ports;
 use crate::command::endpoint::{self};
 use crate::command::{Answer, Call, DONE, Timing, serve, timed};
 use crate::port::backend::admin::RaftStatus;
-use crate::port::{Port, PortContext, redis_version};
+use crate::port::{Port, PortContext, REDIS_VERSION};
 use crate::route::addressing::Addressing;
 use crate::stats::clock::wall_time;
 use crate::stats::keyspace::{KeyspaceCounts, KeyspaceStats};
@@ -47,7 +47,7 @@ const SECTIONS: [(&str, bool, Section); 17] = [
     ("replication", true, replication),
     ("cpu", true, cpu),
     ("hotkeys", true, hotkeys),
-    ("modules", true, |facts| crate::command::admin::modules::info_section(facts.level)),
+    ("modules", true, |_| crate::command::admin::modules::info_section()),
     ("commandstats", false, commandstats),
     ("errorstats", true, errorstats),
     ("latencystats", false, latencystats),
@@ -65,7 +65,6 @@ struct Facts<'a> {
     databases: u16,
     counts: KeyspaceCounts,
     raft_status: RaftStatus,
-    level: u16,
     /// Value of `redis_mode`.
     mode: &'static str,
     /// Whether the client has asked for the section `raft` by its name.
@@ -88,13 +87,13 @@ fn write_sections(args: Args<'_>, facts: &Facts<'_>, sections: &[(&str, bool, Se
 
 /// What libraries need of the section `server`.
 fn public_server(facts: &Facts<'_>) -> String {
-    let version = crate::port::redis_version(facts.level);
+    let version = REDIS_VERSION;
     let run_id = &facts.context.port.run_id;
     section("Server", &[("redis_version", &version), ("redis_mode", &facts.mode), ("run_id", run_id)])
 }
 
 /// INFO on the Sentinel port; `sentinel` holds the fields of the section of that name.
-pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, level: u16, sentinel: &str) -> String {
+pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, sentinel: &str) -> String {
     /// In Redis's order; the section `sentinel` follows them.
     const SECTIONS: [(&str, bool, Section); 4] =
         [("server", true, server), ("clients", true, clients), ("stats", true, stats), ("cpu", true, cpu)];
@@ -104,7 +103,6 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, level: u16, sentinel: &st
         databases: 0,
         counts: KeyspaceCounts::default(),
         raft_status: RaftStatus::default(),
-        level,
         mode: "sentinel",
         names_raft: false,
         addressing: Addressing::Announced,
@@ -158,7 +156,6 @@ fn describe(Call { session, args, context, out, .. }: Call<'_>, databases: u16) 
         keyspace,
         databases,
         raft_status: context.replica.map(|replica| replica.admin().raft_status()).unwrap_or_default(),
-        level: context.level(),
         mode: match context.shown_mode() {
             Mode::Cluster => "cluster",
             Mode::Standalone => "standalone",
@@ -191,7 +188,7 @@ fn server(facts: &Facts<'_>) -> String {
     section(
         "Server",
         &[
-            ("redis_version", &redis_version(facts.level)),
+            ("redis_version", &REDIS_VERSION),
             ("redis_git_sha1", &"00000000"),
             ("redis_git_dirty", &0),
             ("redis_build_id", &"0000000000000000"),
@@ -365,8 +362,9 @@ fn defrag_stats(facts: &Facts<'_>) -> kvorum_node::DefragStats {
 
 fn persistence(facts: &Facts<'_>) -> String {
     let port = facts.context.port;
-    let is_loading =
-        port.server.is_restoring.is_on() || facts.context.shard().is_some_and(|shard| shard.is_loading());
+    let is_loading = port.server.is_restoring.is_on()
+        || port.server.awaits_level.is_on()
+        || facts.context.shard().is_some_and(|shard| shard.is_loading());
     let durability = facts.context.replica.map(|replica| replica.view().topology.durability);
     let name = durability.map(|durability| durability.to_string()).unwrap_or_default();
     let synced = !matches!(durability, Some(Durability::None));

@@ -6,7 +6,6 @@ use crate::command::{Answer, Call, DONE, help, in_order, serve, table};
 use crate::port::PortContext;
 use crate::stats::clock::wall_time;
 use crate::stats::latency::{COMMAND, FAST_COMMAND, WAL_SYNC};
-use kvorum_cluster::{Feature, FeatureLevel};
 use kvorum_keyspace::{Command, Error, Run, Sink};
 use kvorum_resp::client::Reply;
 use kvorum_resp::{Protocol, RespSink};
@@ -141,9 +140,6 @@ fn histogram_part(call: Call<'_>) -> Answer {
 
 /// Adds the commands that endpoints and proxies answer themselves to those of the leaders.
 fn merged_histogram(call: Call<'_>) -> Answer {
-    if !call.context.level().supports(Feature::ProxyClients) {
-        return leaders::standalone_only(call);
-    }
     Broadcast::new(&call).read(|replies, out| {
         let mut commands: BTreeMap<Vec<u8>, BTreeMap<u64, u64>> = BTreeMap::new();
         for reply in replies.into_iter().filter_map(|mut reply| Reply::decode_trusted(&mut reply)) {

@@ -15,7 +15,6 @@ use crate::executor::{Announcement, MonitorAudience};
 use crate::port::Port;
 use crate::stats::count_error;
 use crate::stats::report::MAX_REPORT_BYTES;
-use kvorum_cluster::{Feature, FeatureLevel, needs_upgrade};
 use kvorum_keyspace::{Args, Command, Error, Sink};
 use kvorum_node::Node;
 use kvorum_resp::RespSink;
@@ -52,11 +51,7 @@ impl Drop for ClaimGuard {
 }
 
 fn run_for(Call { session, command, args, context, out }: Call<'_>) -> Answer {
-    let view = context.node.and_then(Node::view).ok_or(NO_CLUSTER)?;
-    // An older leader could not parse the two addresses of a command that this server passes on.
-    if !view.topology.level.supports(Feature::ProxyClients) {
-        return Err(Error::owned(needs_upgrade(Feature::ProxyClients.level())));
-    }
+    context.node.and_then(Node::view).ok_or(NO_CLUSTER)?;
     let claim = Claim::parse(integer(args[2])?.unsigned_abs(), args[3], args[4])
         .ok_or(Error::new("ERR invalid client address: expected ip:port"))?;
     session.client.set_claim(Some(claim));

@@ -41,8 +41,8 @@ use std::time::Duration;
 
 /// A long poll ends after this time, so that its reply is also a heartbeat.
 pub(crate) const POLL_TIME: Duration = Duration::from_millis(500);
-/// From level 4 on, a proxy that can follow a conversion to cluster mode puts this before the digest of its polls.
-pub(crate) const FOLLOWS_CONVERSION: &[u8] = b"+";
+/// A proxy puts this before the digest of its polls. One that does not is too old.
+pub(crate) const POLL_MARK: &[u8] = b"+";
 
 pub(super) const FLAGS: &str = "noscript loading stale no_multi no_auth skip_monitor skip_slowlog";
 
@@ -78,6 +78,7 @@ pub(in crate::command) const REFUSED_ACROSS_SLOTS: Command =
 
 const NEEDS_SERVER: Error =
     Error::new("ERR this command is not available through a proxy: connect to a server");
+const OLD_PROXY: Error = Error::new("ERR proxies of Kvorum 0.3 are not supported; upgrade this proxy");
 pub(super) const NO_CLUSTER: Error =
     Error::new("CLUSTERDOWN This server is starting or belongs to no cluster");
 
@@ -104,7 +105,7 @@ impl ProxyConnection {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) cluster_id: String,
-    /// The clusters from which this one was restored or recovered. Servers before version 0.4 omit it.
+    /// The clusters from which this one was restored or recovered.
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub(crate) lineage: Lineage,
     pub(crate) server_id: String,
@@ -222,6 +223,10 @@ fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         return Ok(Next::Close);
     }
     let node = context.node.ok_or(NO_CLUSTER)?.clone();
+    let known = args
+        .get(2)
+        .map(|digest| digest.strip_prefix(POLL_MARK).ok_or_else(|| reject_old_proxy(session, context.port)));
+    let known = known.transpose()?;
     let server = Arc::clone(&context.port.server);
     let client = Arc::clone(&session.client);
     let questions = args.get(3).map(|answer| take_answer(session, context.port, answer)).transpose()?;
@@ -234,11 +239,6 @@ fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let addressing = Addressing::of(&context.port.settings, client.peer);
     let mut views = node.views();
     let (digest, json) = Status::of(&node, &server, &client, addressing).ok_or(NO_CLUSTER)?.encode();
-    let known = args.get(2).map(|known| {
-        let unmarked = known.strip_prefix(FOLLOWS_CONVERSION);
-        client.is_old_proxy.set(unmarked.is_none());
-        unmarked.unwrap_or(known)
-    });
     if known != Some(digest.as_slice()) {
         write_status(&digest, Some(&json), b"", out);
         return DONE;
@@ -257,6 +257,12 @@ fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         })
     };
     DeferredReply { ends_with_client: true, is_idle: true, ..DeferredReply::new(poll).before_next() }.answer()
+}
+
+/// Such a proxy logs the error only for debugging, so this server tells the operator.
+fn reject_old_proxy(session: &Session, port: &Port) -> Error {
+    session.report(Notice::OldProxy, port);
+    OLD_PROXY
 }
 
 fn write_status(digest: &[u8], json: Option<&[u8]>, question: &[u8], out: &mut RespSink) {
@@ -345,6 +351,9 @@ fn record_notice(Call { session, args, context, out, .. }: Call<'_>, notice: Not
 
 pub(super) fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     check_attached(session, context.port)?;
+    if session.client.claim().is_none() {
+        return Err(reject_old_proxy(session, context.port));
+    }
     let place = parse_context(args[2])?;
     let protocol = match args[3] {
         b"2" => Protocol::Resp2,
@@ -441,11 +450,9 @@ mod tests {
     /// The `interfaces` suite checks the other direction: that no field is gone.
     #[test]
     fn the_status_of_a_released_server_is_understood() {
-        for (commit, level) in [("9df63f1", 3), ("ffd3d35", 4)] {
-            let json = std::fs::read(format!("../../tests/released/{commit}-link/status.json")).unwrap();
-            let status: Status = serde_json::from_slice(&json).unwrap();
-            assert_eq!(status.level, level);
-            assert!(status.access.unwrap().view.shards[0].leader.is_some());
-        }
+        let json = std::fs::read("../../tests/released/ffd3d35-link/status.json").unwrap();
+        let status: Status = serde_json::from_slice(&json).unwrap();
+        assert_eq!(status.level, 4);
+        assert!(status.access.unwrap().view.shards[0].leader.is_some());
     }
 }

@@ -24,10 +24,6 @@ pub(crate) enum LeaderAffinity {
 }
 
 impl LeaderAffinity {
-    pub(crate) fn new(expects_leader: bool) -> LeaderAffinity {
-        if expects_leader { LeaderAffinity::Local } else { LeaderAffinity::Unbound }
-    }
-
     pub(crate) fn expects_leader(&self) -> bool {
         !matches!(self, LeaderAffinity::Unbound)
     }
@@ -67,7 +63,7 @@ mod tests {
 
     #[test]
     fn only_clients_of_a_former_leader_are_forwarded() {
-        let mut affinity = LeaderAffinity::new(false);
+        let mut affinity = LeaderAffinity::Unbound;
         affinity.record_role(false, || false);
         assert!(!affinity.expects_leader());
         for is_leader in [true, false, false, true] {
@@ -76,7 +72,7 @@ mod tests {
             assert_eq!(affinity.is_forwarding(), !is_leader);
         }
 
-        let mut latecomer = LeaderAffinity::new(false);
+        let mut latecomer = LeaderAffinity::Unbound;
         latecomer.record_role(false, || true);
         assert!(latecomer.is_forwarding());
     }
@@ -87,7 +83,7 @@ mod tests {
         for (is_leader, is_idle, times_out) in
             [(false, true, true), (false, false, false), (true, true, false)]
         {
-            let mut affinity = LeaderAffinity::new(true);
+            let mut affinity = LeaderAffinity::Local;
             affinity.record_role(is_leader, || false);
             affinity.reset_idle_timer(is_idle, 1);
             assert!(!affinity.poll_idle_timeout(&mut cx));

@@ -23,11 +23,10 @@ use crate::client::Client;
 use crate::client::auth::{Users, login};
 use crate::port::role::PortRole;
 use crate::port::{Port, PortContext};
-use kvorum_cluster::{CrossSlot, Feature, FeatureLevel, Mode, ShardId};
+use kvorum_cluster::{CrossSlot, Feature, FeatureLevel, Mode};
 use kvorum_endpoint::Router;
 use kvorum_endpoint::round::crosses_slots;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Slot};
-use kvorum_node::Node;
 use std::sync::Arc;
 
 /// How a connection is served.
@@ -60,7 +59,7 @@ impl Role {
     pub(super) fn new(port: &Port, client: &Client) -> Role {
         match &port.role {
             PortRole::Data | PortRole::Sentinel | PortRole::ProxySentinel => Role::DataPort(DataPortRole {
-                affinity: LeaderAffinity::new(client.needs_leader.is_on()),
+                affinity: LeaderAffinity::Unbound,
                 promotion: Promotion::default(),
             }),
             PortRole::Endpoint => Role::Endpoint(EndpointRole {
@@ -173,25 +172,16 @@ impl Role {
     }
 
     /// Whether CLIENT LIST, KILL and UNBLOCK cover all endpoints and proxies.
-    pub(super) fn sees_all_clients(&self, port: &Port, client: &Client) -> bool {
-        match self {
-            // A client that was relayed before an upgrade still believes that it uses the endpoint.
-            Role::DataPort(_) => client.needs_leader.is_on() && port.server.channels.spans_servers(false),
-            Role::Endpoint(_) | Role::Proxy(_) => true,
-        }
+    pub(super) fn sees_all_clients(&self) -> bool {
+        !matches!(self, Role::DataPort(_))
     }
 
-    /// Where WAIT and WAITAOF learn how far the client's writes are replicated.
-    pub(super) fn replication_source(&self, context: PortContext<'_>, client: &Client) -> ReplicationSource {
-        let links = || context.router(client).map(ReplicationSource::Links);
-        let rpc = || Some(ReplicationSource::Leader(context.node?.clone(), context.shard()?.id()));
-        let remote = match self {
+    /// The links over which WAIT and WAITAOF ask the leaders; `None` if the port's own replica has the client's writes.
+    pub(super) fn links_for_wait(&self, context: PortContext<'_>, client: &Client) -> Option<Router> {
+        match self {
             Role::DataPort(role) if !role.affinity.is_forwarding() => None,
-            Role::DataPort(_) if !context.level().supports(Feature::Sessions) => rpc(),
-            Role::DataPort(_) => links().or_else(rpc),
-            Role::Endpoint(_) | Role::Proxy(_) => links(),
-        };
-        remote.unwrap_or(ReplicationSource::Replica)
+            Role::DataPort(_) | Role::Endpoint(_) | Role::Proxy(_) => context.router(client),
+        }
     }
 
     /// Checks that SYNC can copy all data that the client sees.
@@ -232,16 +222,6 @@ impl Role {
             client.is_internal.set(true);
         }
     }
-}
-
-/// Who knows how far a client's writes are replicated.
-pub(super) enum ReplicationSource {
-    /// The replica of its port.
-    Replica,
-    /// The leaders of the shards that it has written.
-    Links(Router),
-    /// The leader of this shard, by the `Forward` RPC.
-    Leader(Node, ShardId),
 }
 
 /// Runs a command of this crate where the role of its session has it run. `without_service` gets the data commands

@@ -11,7 +11,6 @@ use kvorum_cluster::Mode;
 use kvorum_config::EndpointTopology;
 use kvorum_keyspace::command::integer;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, other_database};
-use std::sync::atomic::Ordering;
 
 const WRONG_DATABASE: Error = Error::new(
     "ERR the last SELECT of this connection was rejected, so this command would use another database; select a \
@@ -19,17 +18,13 @@ const WRONG_DATABASE: Error = Error::new(
 );
 const NOT_IN_CLUSTER: Error = Error::new("ERR SELECT is not allowed in cluster mode");
 const NOT_ENABLED: Error = Error::new(
-    "ERR SELECT is not allowed in cluster mode until `kvorum cluster enable-databases` adds databases 1 to 15",
+    "ERR SELECT is not allowed in cluster mode until `kvorum cluster upgrade --finish` adds databases 1 to 15",
 );
 
 impl Session {
-    /// The number of databases that the client sees. Cluster clients and the proxies of version 0.3 would route a
-    /// pinned database by key.
+    /// The number of databases that the client sees. Cluster clients would route a pinned database by key.
     pub(crate) fn databases(&self, context: PortContext<'_>) -> u16 {
-        // Later proxies name the client of a forwarded command.
-        let is_old_proxy =
-            || self.client.acts_for.load(Ordering::Relaxed) != 0 && self.client.claim().is_none();
-        let routes_by_key = context.mode() == Mode::Cluster && (self.role.is_seed_node() || is_old_proxy());
+        let routes_by_key = context.mode() == Mode::Cluster && self.role.is_seed_node();
         match routes_by_key {
             true => 1,
             false if self.sees_pinned_databases => context.all_databases(),

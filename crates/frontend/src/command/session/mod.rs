@@ -22,8 +22,8 @@ use crate::executor::ReadTracker;
 use crate::port::pause::WriteFilter;
 use crate::port::upstream::RunContext;
 use crate::port::{Port, PortContext};
-use crate::route::LOADING;
 use crate::route::addressing::Addressing;
+use crate::route::{AWAITS_LEVEL, LOADING};
 use crate::stats::clock;
 use kvorum_cluster::ShardId;
 use kvorum_endpoint::round::CROSS_SLOT;
@@ -391,6 +391,11 @@ impl Session {
             Ok(command) => command,
             Err(refusal) => return refusal,
         };
+        if port.server.awaits_level.is_on()
+            && (command::needs_cluster(command) || !command.flags.has(Flags::LOADING))
+        {
+            return Action::Refuse { command: Some(command), error: Error::new(AWAITS_LEVEL) };
+        }
         if port.server.is_restoring.is_on() && command::needs_cluster(command) {
             return Action::Refuse { command: Some(command), error: Error::new(LOADING) };
         }

@@ -6,7 +6,6 @@
 
 use super::intake::Intake;
 use super::listener::{self, ACCEPT_PAUSE, REFUSAL_INTERVAL};
-use super::relay::LeaderRelay;
 use crate::client::Client;
 use crate::connection::transport::socket::ClientSocket;
 use crate::port::BACKLOG;
@@ -23,22 +22,17 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tracing::warn;
-
-/// How long the leader may take for the last replies to relayed clients.
-const RELAY_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The accept loop of the endpoint.
 pub(crate) struct EndpointListener {
     endpoint: Arc<PortState<PortBackend>>,
-    /// `None` in a proxy.
-    relay: Option<Arc<LeaderRelay>>,
-    relayed: JoinSet<()>,
+    /// It stands in for a data port at the base port.
+    is_base_port: bool,
     intake: Intake,
     /// Selects the thread of the next connection.
     accepted: usize,
@@ -51,17 +45,16 @@ impl EndpointListener {
         EndpointListener {
             intake: Intake::new(&endpoint.port.server.stalls),
             endpoint,
-            relay: None,
-            relayed: JoinSet::new(),
+            is_base_port: false,
             accepted: 0,
             last_warning: None,
             reported_refusals: 0,
         }
     }
 
-    /// Relays connections while the cluster has no links.
-    pub(crate) fn with_relay(self, relay: LeaderRelay) -> EndpointListener {
-        EndpointListener { relay: Some(Arc::new(relay)), ..self }
+    /// The listener of a base port that has no replica.
+    pub(crate) fn at_base_port(endpoint: Arc<PortState<PortBackend>>) -> EndpointListener {
+        EndpointListener { is_base_port: true, ..EndpointListener::new(endpoint) }
     }
 
     /// Accepts connections until `stopped` closes.
@@ -72,7 +65,7 @@ impl EndpointListener {
         mut stopped: watch::Receiver<()>,
     ) {
         self.accept(tcp.as_ref(), unix.as_ref(), &mut stopped).await;
-        self.close(tcp, unix).await;
+        self.close(tcp, unix);
     }
 
     /// The part of [`listen`](Self::listen) that leaves the sockets open. Cancel-safe.
@@ -85,7 +78,6 @@ impl EndpointListener {
         loop {
             let accepted = tokio::select! {
                 _ = stopped.changed() => break,
-                Some(_) = self.relayed.join_next() => Ok(()),
                 () = self.intake.outdated() => {
                     self.intake.renew(tcp.map(SockRef::from).into_iter().chain(unix.map(SockRef::from)))
                 }
@@ -93,7 +85,7 @@ impl EndpointListener {
                     accepted.map(|(stream, peer)| self.accept_tcp(stream, peer, stopped.clone()))
                 }
                 Some(accepted) = async { Some(unix?.accept().await) } => {
-                    accepted.map(|(stream, _)| self.accept_unix(stream, stopped.clone()))
+                    accepted.map(|(stream, _)| self.accept_unix(stream))
                 }
             };
             if let Err(error) = accepted {
@@ -105,28 +97,22 @@ impl EndpointListener {
         }
     }
 
-    /// Closes the sockets, and waits for relayed connections.
-    pub(crate) async fn close(mut self, tcp: Option<TcpListener>, unix: Option<UnixListener>) {
+    /// Closes the sockets.
+    pub(crate) fn close(self, tcp: Option<TcpListener>, unix: Option<UnixListener>) {
         if unix.is_some() {
             let _ = std::fs::remove_file(&self.endpoint.port.settings.start.unixsocket);
         }
         drop((tcp, unix));
-        if self.is_base_port() {
+        if self.is_base_port {
             // A replica may take this address, and clients must not mistake their connection for one to it.
             for client in self.endpoint.port.clients.all().iter().filter(|it| it.uses_base_port.is_on()) {
                 client.is_draining.set(true);
                 client.notify();
             }
         }
-        let drained = async { while self.relayed.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(RELAY_DRAIN_TIMEOUT, drained).await;
     }
 
     fn accept_tcp(&mut self, tcp: TcpStream, peer: SocketAddr, stopped: watch::Receiver<()>) {
-        if let Some(relay) = self.needed_relay() {
-            self.relayed.spawn(self.intake.limit(relay.serve_tcp(tcp, peer, stopped)));
-            return;
-        }
         let Ok(local) = tcp.local_addr() else { return };
         let port = Arc::clone(&self.endpoint.port);
         let client = match listener::admit(&port, &tcp, peer, local) {
@@ -136,7 +122,7 @@ impl EndpointListener {
                 return listener::turn_away(tcp, &port.server, error);
             }
         };
-        client.uses_base_port.set(self.is_base_port());
+        client.uses_base_port.set(self.is_base_port);
         let tcp = tcp.into_std();
         self.spawn(Arc::clone(&client), async move {
             let tcp = tcp.and_then(TcpStream::from_std).ok()?;
@@ -144,11 +130,7 @@ impl EndpointListener {
         });
     }
 
-    fn accept_unix(&mut self, stream: UnixStream, stopped: watch::Receiver<()>) {
-        if let Some(relay) = self.needed_relay() {
-            self.relayed.spawn(self.intake.limit(relay.serve_unix(stream, stopped)));
-            return;
-        }
+    fn accept_unix(&mut self, stream: UnixStream) {
         let port = &self.endpoint.port;
         let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         if let Err(error) = listener::check_admission(port, here) {
@@ -191,14 +173,6 @@ impl EndpointListener {
         }
         self.accepted = (self.accepted + 1) % threads.len();
         threads[self.accepted].clone()
-    }
-
-    fn needed_relay(&self) -> Option<Arc<LeaderRelay>> {
-        self.relay.clone().filter(|relay| relay.is_needed())
-    }
-
-    fn is_base_port(&self) -> bool {
-        self.relay.as_ref().is_some_and(|relay| relay.is_base_port)
     }
 
     fn report_refusals(&mut self) {

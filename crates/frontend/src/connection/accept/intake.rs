@@ -7,7 +7,6 @@ use crate::port::BACKLOG;
 use kvorum_endpoint::{ClientGeneration, StallGuard};
 use socket2::SockRef;
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 
 /// The generation of a listener.
@@ -42,16 +41,5 @@ impl Intake {
         }
         self.generation = generation;
         Ok(())
-    }
-
-    /// Runs the relay of a connection that was just accepted, until its generation is over.
-    pub(super) fn limit<F: Future>(&self, relay: F) -> impl Future<Output = ()> + use<F> {
-        let stalls = Arc::clone(&self.stalls);
-        let generation = self.generation;
-        async move {
-            if stalls.while_current(generation, pin!(relay)).await.is_none() {
-                stalls.count_disconnection();
-            }
-        }
     }
 }

@@ -11,12 +11,12 @@ use crate::limits::admission::{Refusal, Rules};
 use crate::port::BACKLOG;
 use crate::port::backend::Backend;
 use crate::port::server::tls::{NEEDS_TLS, negotiate};
-use crate::port::state::{Handed, PortState};
+use crate::port::state::PortState;
 use crate::port::{Port, ServerContext};
 use crate::stats::{SAMPLE_INTERVAL, clock};
 use futures::FutureExt;
 use kvorum_config::{Settings, TlsMode};
-use kvorum_node::{RELAY_TAKEN, next_turn};
+use kvorum_node::next_turn;
 use kvorum_tls::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Read};
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tracing::{error, warn};
 
@@ -88,15 +88,14 @@ pub(crate) async fn listen<R: Backend>(
     let state = Arc::clone(&shared);
     let serve =
         move |stream, client| connection::serve(Arc::clone(&state), ClientSocket::Tcp(stream), client);
-    let (hand, handed) = mpsc::channel(BACKLOG as usize);
-    shared.hand.get_or_init(|| hand);
-    accept_until((listener, Some(handed), stopped), &shared.port, &shared.draining, serve, on_tick).await;
+    accept_until(listener, stopped, &shared.port, &shared.draining, serve, on_tick).await;
 }
 
 /// Accepts connections of a port until `stopped` closes, and spawns what `serve` returns for each. Then it sets
 /// `draining` and waits for the connections to finish. It calls `on_tick` regularly.
 pub(crate) async fn accept_until<C>(
-    (listener, mut handed, mut stopped): (TcpListener, Option<mpsc::Receiver<Handed>>, watch::Receiver<()>),
+    listener: TcpListener,
+    mut stopped: watch::Receiver<()>,
     port: &Arc<Port>,
     draining: &AtomicBool,
     serve: impl Fn(Stream, Arc<Client>) -> C + Clone + Send + 'static,
@@ -158,15 +157,6 @@ pub(crate) async fn accept_until<C>(
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
-            Some(handed) = async { handed.as_mut()?.recv().await } => {
-                if let Some((stream, client)) = admit_handed(port, handed) {
-                    client.belongs_to(intake.generation);
-                    if connections.is_empty() {
-                        sample.reset_at(next_turn(SAMPLE_INTERVAL));
-                    }
-                    connections.spawn(serve(stream, client));
-                }
-            }
             Some(ended) = connections.join_next() => report(ended),
             _ = sample.tick() => {
                 let now = clock::now();
@@ -177,7 +167,7 @@ pub(crate) async fn accept_until<C>(
             }
         }
     }
-    drop((listener, handed));
+    drop(listener);
     draining.store(true, Ordering::Release);
     port.clients.all().iter().for_each(|client| client.notify());
     let drained = async {
@@ -292,28 +282,6 @@ pub(in crate::connection) async fn open_stream(
         () = killed => None,
         _ = stopped.changed() => None,
     }
-}
-
-fn admit_handed(
-    port: &Port,
-    Handed { stream, addresses, is_relayed }: Handed,
-) -> Option<(Stream, Arc<Client>)> {
-    let stream = stream.resume().ok()?;
-    if is_relayed {
-        stream.write_now(&[RELAY_TAKEN]).ok()?;
-    }
-    let (from, to) = (stream.tcp().peer_addr().ok()?.ip(), stream.tcp().local_addr().ok()?.ip());
-    let client = admit(port, stream.tcp(), addresses.client, addresses.local)
-        .inspect_err(|error| refuse(&stream, error))
-        .ok()?;
-    if is_relayed {
-        // A blocked command must not outlive the server that relays it by minutes.
-        let _ = SockRef::from(stream.tcp()).set_tcp_keepalive(&crate::link::PEER_KEEPALIVE);
-    }
-    client.needs_leader.set(true);
-    client.is_encrypted.set(addresses.is_encrypted);
-    client.is_remote.set(is_relayed && from != to && !from.to_canonical().is_loopback());
-    Some((stream, client))
 }
 
 /// Sends an error to a connection that is not admitted, within TLS if it may have that.

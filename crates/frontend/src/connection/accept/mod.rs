@@ -4,4 +4,3 @@ pub(crate) mod endpoint_listener;
 pub(crate) mod in_process;
 mod intake;
 pub(crate) mod listener;
-pub(crate) mod relay;

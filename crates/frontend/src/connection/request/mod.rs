@@ -10,7 +10,6 @@ use crate::command::is_uncounted;
 use crate::command::proxy_protocol::for_proxy::ignores_pause;
 use crate::executor::Announcement;
 use crate::stats::notices::Notice;
-use kvorum_cluster::{Feature, FeatureLevel, needs_upgrade};
 use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
 use kvorum_keyspace::Error;
 use kvorum_keyspace::command::message;
@@ -282,15 +281,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         // In the log, a kill would find no script, and a walk over all keys would hold up the shard.
         let avoids_log = command.kills_scripts() || command.flags.has(Flags::WALKS_KEYS);
-        let has_no_rights = || {
-            self.view.as_ref().is_some_and(|view| !view.topology.level.supports(Feature::AclUsers))
-                && command.runs_lua(args)
-        };
         let refusal = match decision {
-            // At level 1 every replica runs a script, and none knows its user.
-            _ if self.client.if_restricted(|_| has_no_rights()) == Some(true) => {
-                Some(needs_upgrade(Feature::AclUsers.level()))
-            }
             Decision::Run(Destination::Forward) if command.flags.has(Flags::PUBLISHES) => {
                 return self.publish_in_turn(args, options.muted).await;
             }

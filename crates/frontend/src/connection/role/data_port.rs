@@ -110,8 +110,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// between requests, or the client could not know what has run.
     pub(in crate::connection) fn is_dismissed(&mut self) -> bool {
         let Role::DataPort(role) = &mut self.session.role else { return false };
-        let is_due = role.promotion.is_due(&self.client, || context(&self.shared, &self.replica))
-            || role.affinity.is_forwarding() && self.client.needs_leader.is_on();
+        let is_due = role.promotion.is_due(&self.client, || context(&self.shared, &self.replica));
         is_due && !self.finishing && self.is_at_rest() && self.session.multi.is_none() && self.unsent() == 0
     }
 }

@@ -14,14 +14,14 @@ use crate::client::Profile;
 use crate::command::role::Role;
 use crate::executor::MonitorAudience;
 use crate::port::upstream::{MessageOrigin, RunContext};
-use kvorum_cluster::{Feature, FeatureLevel, ShardId};
+use kvorum_cluster::ShardId;
 use kvorum_keyspace::Slot;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_node::{Node, Publication};
 use std::net::SocketAddr;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
-    /// Takes the server's current view, and adapts to the leader, mode and level that it shows.
+    /// Takes the server's current view, and adapts to the leader and mode that it shows.
     pub(super) fn refresh_view(&mut self) {
         self.view = self.replica.as_deref().map(Backend::view);
         let is_sharded = || match &self.view {
@@ -30,13 +30,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         };
         match &mut self.session.role {
             Role::DataPort(_) => self.record_leader(),
-            Role::Endpoint(endpoint) => {
-                endpoint.is_sharded = is_sharded();
-                // Without links this connection could run nothing. The client's next one will be relayed.
-                self.read_closed |= !endpoint.is_sharded
-                    && self.view.as_deref().is_some_and(|view| !has_links(view))
-                    && !self.client.is_remote.is_on();
-            }
+            Role::Endpoint(endpoint) => endpoint.is_sharded = is_sharded(),
             Role::Proxy(proxy) => proxy.is_sharded = is_sharded(),
         }
     }
@@ -105,9 +99,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn uses_links(&mut self, options: BatchOptions) -> bool {
         let Role::DataPort(role) = &self.session.role else { return true };
         // A follower has to apply a forwarded SCRIPT LOAD before it replies, which only the RPC provides.
-        data_port::expected_role(role, options) == ExpectedRole::Leader
-            && self.view.as_deref().is_some_and(has_links)
-            && self.router().is_some()
+        data_port::expected_role(role, options) == ExpectedRole::Leader && self.router().is_some()
     }
 
     /// Sends a transaction on its way. `watched_on` has the shards that answered WATCH for each slot.
@@ -153,7 +145,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// The monitors that this connection has to tell of a command, and the address that they see.
     pub(super) fn monitors_of(&self, command: &Command) -> Option<(MonitorAudience, SocketAddr)> {
         match &self.session.role {
-            Role::Proxy(role) if proxy::is_monitored_upstream(command, &*role.upstream) => None,
+            Role::Proxy(_) if proxy::is_monitored_upstream(command) => None,
             _ => Some((MonitorAudience::PortAndEndpoints, self.client.peer)),
         }
     }
@@ -196,8 +188,4 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     pub(super) fn export_relay(&self) -> Option<Node> {
         self.shared.node().filter(|_| matches!(self.session.role, Role::Endpoint(_))).cloned()
     }
-}
-
-fn has_links(view: &View) -> bool {
-    view.topology.level.supports(Feature::Sessions)
 }

@@ -95,10 +95,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 }
 
 /// Whether a proxy's monitors get the command from the server that runs it.
-pub(super) fn is_monitored_upstream(command: &Command, upstream: &dyn Upstream) -> bool {
+pub(super) fn is_monitored_upstream(command: &Command) -> bool {
     let flags = [Flags::PUBLISHES, Flags::SUBSCRIPTION, Flags::BEGINS_TRANSACTION, Flags::RUNS_TRANSACTION];
     matches!(command.run, Run::Read(_) | Run::Write(_))
         || proxy_step(command) == Some(ProxyStep::Auth)
         || flags.into_iter().any(|flag| command.flags.has(flag))
-        || is_forwarded(command) && upstream.names_clients()
+        || is_forwarded(command)
 }

@@ -3,10 +3,10 @@
 //! The endpoint has no replica. It fetches the reply from the leader's peer port, on a connection of its own.
 
 use crate::command::Export;
-use crate::connection::accept::relay::leader_of;
 use crate::connection::request::hold::HOLD_INTERVAL;
 use crate::connection::*;
-use kvorum_node::{ClientAddresses, Node, RELAY_TAKEN, Shard};
+use crate::port::state::OpenPorts;
+use kvorum_node::{Node, RELAY_TAKEN, Shard};
 use kvorum_tls::{Parked, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -40,14 +40,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         let Some(node) = self.export_relay() else {
             return Ok(());
         };
-        let request = ClientAddresses {
-            client: self.client.peer,
-            local: self.client.local,
-            is_encrypted: self.client.is_encrypted.is_on(),
-            export: Some(self.session.export.to_bits()),
-        };
         let hold = self.shared.port.settings.failover_hold().max(CHECK_INTERVAL);
-        let Ok(mut leader) = timeout(hold, connect(&node, request)).await else {
+        let Ok(mut leader) = timeout(hold, connect(&node, self.session.export.to_bits())).await else {
             self.out.error(route::CLUSTER_DOWN.as_bytes());
             return Ok(());
         };
@@ -75,12 +69,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 }
 
 /// Retries until the first shard's leader accepts the request.
-async fn connect(node: &Node, request: ClientAddresses) -> Stream {
+async fn connect(node: &Node, options: u32) -> Stream {
     loop {
         if let Some(view) = node.view()
-            && let Some(server) = leader_of(Some(&view))
+            && let Some(leader) = view.topology.shards.first().and_then(|shard| view.leader(shard))
             && let Ok(Ok(stream)) =
-                timeout(CHECK_INTERVAL, node.open_relay(&view.topology, server, request)).await
+                timeout(CHECK_INTERVAL, node.open_export(&view.topology, leader.server, options)).await
         {
             return stream;
         }
@@ -88,12 +82,33 @@ async fn connect(node: &Node, request: ClientAddresses) -> Stream {
     }
 }
 
+/// Answers the requests of endpoints while this server leads the first shard.
+pub(crate) fn serve_exports(node: &Node, ports: &OpenPorts) {
+    // The ports hold the node.
+    let ports = Arc::downgrade(ports);
+    node.on_export(move |stream, options| {
+        if let Some(shard) = ports.upgrade().and_then(|ports| led_first_shard(&ports))
+            && let Ok(stream) = stream.park()
+        {
+            shard.runtime().spawn(send_to_endpoint(shard.clone(), Export::from_bits(options), stream));
+        }
+    });
+}
+
+fn led_first_shard(ports: &OpenPorts) -> Option<Shard> {
+    ports.read().iter().find_map(|(shard, port)| {
+        let replica = port.replica()?;
+        let view = replica.view();
+        if view.topology.shards[0].id == *shard && view.leads(replica.id()) {
+            context(port, &Some(replica)).shard()
+        } else {
+            None
+        }
+    })
+}
+
 /// On the leader: sends the reply to an endpoint. Its client notices if the file is incomplete.
-pub(in crate::connection) async fn send_to_endpoint(
-    shard: Shard,
-    export: Export,
-    stream: Parked,
-) -> io::Result<()> {
+async fn send_to_endpoint(shard: Shard, export: Export, stream: Parked) -> io::Result<()> {
     let mut stream = stream.resume()?;
     stream.write_now(&[RELAY_TAKEN])?;
     match export.reply(&shard).await {

@@ -1,5 +1,5 @@
 //! What takes over a socket after its last ordinary reply: the Lua debugger, SYNC, a link or the endpoint.
 
 pub(super) mod debugger;
-pub(super) mod export;
+pub(crate) mod export;
 pub(super) mod transfer;

@@ -21,10 +21,6 @@ impl Upstream for Discovered {
         Box::pin(ready(Ok(())))
     }
 
-    fn names_clients(&self) -> bool {
-        false
-    }
-
     fn verify<'a>(&'a self, _: &'a Peer, _: &'a [u8], _: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(pending())
     }

@@ -44,8 +44,7 @@ impl MemoryMonitor {
         self.kernel.refresh();
         let budget = setting.budget();
         let node = &self.node;
-        let level = node.view().map_or(node.config().build.level, |view| view.topology.level);
-        let data_limit = Some(budget.data.at(level)).filter(|limit| *limit < u64::MAX).unwrap_or(0);
+        let data_limit = Some(budget.data).filter(|limit| *limit < u64::MAX).unwrap_or(0);
         if self.budget.replace(budget) != Some(budget) {
             info!(memory = budget.memory, data_limit, "memory budget");
         }

@@ -1,7 +1,7 @@
 //! The requests between servers that make all endpoints look like one Redis.
 //!
-//! A request or response is a JSON header followed by binary parts. Requests are sent from feature level 3,
-//! at most once, and only to servers that are up. Nothing here is replicated or durable.
+//! A request or response is a JSON header followed by binary parts. Requests are sent at most
+//! once, and only to servers that are up. Nothing here is replicated or durable.
 
 mod clients;
 mod subscriptions;
@@ -12,7 +12,7 @@ pub(crate) use subscriptions::share_subscriptions;
 use crate::client::pubsub::counts::CountUpdate;
 use crate::client::query::ClientQuery;
 use bytes::Bytes;
-use kvorum_cluster::{Feature, FeatureLevel, ServerId};
+use kvorum_cluster::ServerId;
 use kvorum_node::{ControlError, PresenceTransport};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -78,10 +78,9 @@ impl EndpointPeers {
         self.transport().is_some_and(|transport| transport.is_alive(peer))
     }
 
-    /// The other servers that are up and understand these requests.
+    /// The other servers that are up.
     pub(crate) fn live(&self) -> Vec<ServerId> {
         let view = self.transport().and_then(|transport| transport.view());
-        let view = view.filter(|view| view.topology.level.supports(Feature::Sessions));
         let servers = view.iter().flat_map(|view| view.topology.servers.keys().copied());
         servers.filter(|id| *id != self.me() && self.is_alive(*id)).collect()
     }

@@ -7,7 +7,7 @@ use crate::client::pubsub::announcements::{BacklogSignals, Unannounced};
 use crate::client::pubsub::counts::{CountUpdate, Membership};
 use crate::port::ServerContext;
 use bytes::Bytes;
-use kvorum_cluster::{Feature, FeatureLevel, Mode, ServerId};
+use kvorum_cluster::{Mode, ServerId};
 use kvorum_node::{MemoryUse, Node};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,11 +35,7 @@ pub(crate) async fn share_subscriptions(server: Arc<ServerContext>, node: Node) 
         let Some((view, me)) = view.zip(node.server().server_id) else { continue };
         let topology = &view.topology;
         server.client_ids.start_server(me, starts);
-        if !topology.level.supports(Feature::Sessions) {
-            continue;
-        }
         server.peers.join(me, &Arc::downgrade(node.presence()));
-        server.channels.resends.set(topology.level.supports(Feature::ResentMessages));
         let peers = server.peers.clone();
         let only_shard = topology.shards.first().filter(|_| topology.mode == Mode::Standalone);
         let membership = Membership {

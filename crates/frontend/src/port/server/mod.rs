@@ -59,6 +59,8 @@ pub(crate) struct ServerContext {
     pub(crate) commit: String,
     /// Whether the server has `restore-from`, and no cluster yet.
     pub(crate) is_restoring: Flag,
+    /// The cluster is below the oldest served feature level.
+    pub(crate) awaits_level: Flag,
     /// Whether a standby has replaced the cluster.
     pub(crate) is_replaced: Flag,
     /// Whether the server refuses to create a cluster beside another site.

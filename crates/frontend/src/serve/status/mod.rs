@@ -76,10 +76,7 @@ impl ServerStatus {
         let connected = StandaloneUses::default();
         let all_ports = &self.server.all_ports;
         for client in all_ports.open().iter().flat_map(|open| open.port().clients.all()) {
-            if client.is_old_proxy.is_on() {
-                connected
-                    .record(StandaloneFeature::OldProxy, format!("host={}", client.peer.ip().to_canonical()));
-            } else if client.is_plain_data_client() {
+            if client.is_plain_data_client() {
                 connected.record(StandaloneFeature::DataPort, client.label());
             }
         }

@@ -171,7 +171,7 @@ pub(super) static COMMANDS: &[Command] =
             .about("generic", "2.8.0", "Scans the keys with a cursor"),
         cluster_scan::CLUSTERSCAN,
         object::OBJECT,
-    write("sort", -2, sort::sort).flags("denyoom movablekeys sorts stores_result").across(Across::Values).keys(&[key(1, "RO access"), unknown("RO access"), unknown("OW update")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).key_in_options(sort::destination).reads_as(sort::reads_as).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]").about("generic", "1.0.0", "Orders a collection by its values or by other keys"),
+    write("sort", -2, sort::sort).flags("denyoom movablekeys sorts").across(Across::Values).keys(&[key(1, "RO access"), unknown("RO access"), unknown("OW update")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).key_in_options(sort::destination).reads_as(sort::reads_as).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]").about("generic", "1.0.0", "Orders a collection by its values or by other keys"),
     read("sort_ro", -2, sort::sort_ro).flags("movablekeys sorts").keys(&[key(1, "RO access"), unknown("RO access")]).categories("set sortedset list dangerous").refused_in_cluster(sort::refused).usage("key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]").about("generic", "7.0.0", "Sorts a list, set or sorted set, read-only"),
     ];
 

@@ -41,7 +41,7 @@ pub(super) const OBJECT: Command = Command::new("object", -2, Run::Container)
     ]);
 
 fn help(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    help::of_data(reader, args, help::level_1::OBJECT, out);
+    help::of_data(reader, args, out);
     Ok(())
 }
 

@@ -1,8 +1,6 @@
 //! The replies to HELP, made from the rows of a container's subcommands.
 
-pub(crate) mod level_1;
-mod level_2;
-
+use super::replay::{help_1, help_2};
 use super::{Command, data};
 use crate::{Args, FEATURE_LEVEL, Feature, FeatureLevel, Reader, Sink};
 
@@ -18,17 +16,15 @@ fn write_at(level: u16, container: &Command, out: &mut dyn Sink) {
     out.simple(&format!("{} has these subcommands:", container.name.to_ascii_uppercase()));
     for row in rows {
         out.simple(format!("{} {}", row.subname().to_ascii_uppercase(), row.usage).trim_end());
-        out.simple(&format!("    {}.", level_2::description(row.name, level).unwrap_or(row.summary)));
+        out.simple(&format!("    {}.", help_2::description(row.name, level).unwrap_or(row.summary)));
     }
 }
 
 /// Answers HELP of a container of commands on data.
-pub(crate) fn of_data(reader: &Reader<'_>, args: Args<'_>, at_level_1: &[&str], out: &mut dyn Sink) {
-    match data().lookup(args[0]).filter(|_| reader.keyspace().rules.level.supports(Feature::GeneratedHelp)) {
-        Some(container) => write_at(reader.keyspace().rules.level, container, out),
-        None => {
-            out.array(at_level_1.len());
-            at_level_1.iter().for_each(|line| out.simple(line));
-        }
+pub(crate) fn of_data(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) {
+    let level = reader.keyspace().rules.level;
+    match data().lookup(args[0]) {
+        Some(container) if level.supports(Feature::GeneratedHelp) => write_at(level, container, out),
+        _ => help_1::write(args[0], out),
     }
 }

@@ -30,7 +30,6 @@ pub(super) static COMMANDS: &[Command] = &[
     writes("json.del", -2, set::delete, "Deletes JSON values").work(estimate::MATCHES).usage("key [path]"),
     writes("json.forget", -2, set::delete, "Deletes JSON values").work(estimate::MATCHES).usage("key [path]"),
     writes("json.clear", -2, update::clear, "Empties JSON arrays and objects, and sets numbers to zero")
-        .flags("was_variadic")
         .work(estimate::MATCHES)
         .usage("key [path]"),
     writes("json.toggle", 3, update::toggle, "Negates JSON booleans").keys(RETURNS_DATA).usage("key path"),

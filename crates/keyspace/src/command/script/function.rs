@@ -309,6 +309,6 @@ fn kill(_: &Reader<'_>, _: Args<'_>, _: &mut dyn Sink) -> Outcome {
 }
 
 fn help(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    help::of_data(reader, args, help::level_1::FUNCTION, out);
+    help::of_data(reader, args, out);
     Ok(())
 }

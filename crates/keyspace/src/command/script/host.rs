@@ -10,7 +10,7 @@ use crate::{
 use kvorum_script::{Flags as Permissions, Level};
 
 /// The data that a script may use.
-pub(super) enum Data<'d, 'k> {
+pub(in crate::command) enum Data<'d, 'k> {
     Reads(&'d Reader<'k>),
     /// The script may write, but runs as a read until it does.
     Attempts(&'d Reader<'k>),
@@ -20,7 +20,7 @@ pub(super) enum Data<'d, 'k> {
 }
 
 impl<'k> Data<'_, 'k> {
-    pub(super) fn keyspace(&self) -> &Keyspace {
+    pub(in crate::command) fn keyspace(&self) -> &Keyspace {
         match self {
             Data::Reads(reader) | Data::Attempts(reader) | Data::Remote(reader, _) => reader.keyspace(),
             Data::Writes(writer) => writer.keyspace(),
@@ -28,7 +28,7 @@ impl<'k> Data<'_, 'k> {
     }
 
     /// Whether the script came with one of the `_RO` commands.
-    pub(super) fn is_read_only(&self) -> bool {
+    pub(in crate::command) fn is_read_only(&self) -> bool {
         match self {
             Data::Reads(_) => true,
             Data::Attempts(_) | Data::Writes(_) => false,
@@ -36,16 +36,16 @@ impl<'k> Data<'_, 'k> {
         }
     }
 
-    pub(super) fn is_remote(&self) -> bool {
+    pub(in crate::command) fn is_remote(&self) -> bool {
         matches!(self, Data::Remote(..))
     }
 
     /// Whether scripts behave as in Redis 8.6.
-    pub(super) fn is_redis_8_6(&self) -> bool {
+    pub(in crate::command) fn is_redis_8_6(&self) -> bool {
         self.keyspace().rules.level.supports(Feature::Redis86)
     }
 
-    pub(super) fn context(&self) -> Context<'k> {
+    pub(in crate::command) fn context(&self) -> Context<'k> {
         match self {
             Data::Reads(reader) | Data::Attempts(reader) | Data::Remote(reader, _) => reader.context(),
             Data::Writes(writer) => writer.context(),
@@ -54,23 +54,23 @@ impl<'k> Data<'_, 'k> {
 }
 
 /// The state of one call of a script, beside the interpreter's.
-pub(super) struct Access<'d, 'k> {
-    pub(super) data: Data<'d, 'k>,
-    pub(super) context: Context<'k>,
+pub(in crate::command) struct Access<'d, 'k> {
+    pub(in crate::command) data: Data<'d, 'k>,
+    pub(in crate::command) context: Context<'k>,
     /// The database that the script has selected.
-    pub(super) db: u16,
+    pub(in crate::command) db: u16,
     may_write: bool,
     /// Whether the memory limit does not concern the script.
-    pub(super) may_grow: bool,
+    pub(in crate::command) may_grow: bool,
     has_written: bool,
     /// See [`Sink::crosses_slots`].
-    pub(super) crosses_slots: bool,
-    pub(super) script_slots: ScriptSlots,
+    pub(in crate::command) crosses_slots: bool,
+    pub(in crate::command) script_slots: ScriptSlots,
     /// The slots of its declared keys, if it must stay in them.
     declared_slots: Vec<Slot>,
     /// The slot that all keys must have, once it is known; `None` inside when any slot of the shard will do.
     slot: Option<Option<Slot>>,
-    pub(super) seed: u64,
+    pub(in crate::command) seed: u64,
     /// Lines for the server's log.
     lines: Vec<(Level, Vec<u8>)>,
     /// Messages that the script publishes: channel, message, whether the channel belongs to a shard, and the place among the changes.
@@ -79,30 +79,32 @@ pub(super) struct Access<'d, 'k> {
 }
 
 /// Work of a call, beside what the command does.
-pub(super) const CALL: u64 = 100;
+pub(in crate::command) const CALL: u64 = 100;
 /// Work that ends a script with a budget, and makes any other ask its watchdog.
-pub(super) const TOO_MUCH: u64 = 1 << 60;
+pub(in crate::command) const TOO_MUCH: u64 = 1 << 60;
 /// Bytes that a message takes beside its text.
 const MESSAGE: usize = 64;
 /// Most lines for the log, and most bytes of each.
 const LINES: usize = 100;
 const LINE_BYTES: usize = 1024;
 
-pub(super) const UNKNOWN: Error = Error::new("ERR Unknown Redis command called from script");
-pub(super) const ARITY: Error = Error::new("ERR Wrong number of args calling Redis command from script");
-pub(super) const NOT_ALLOWED: Error = Error::new("ERR This Redis command is not allowed from script");
+pub(in crate::command) const UNKNOWN: Error = Error::new("ERR Unknown Redis command called from script");
+pub(in crate::command) const ARITY: Error =
+    Error::new("ERR Wrong number of args calling Redis command from script");
+pub(in crate::command) const NOT_ALLOWED: Error =
+    Error::new("ERR This Redis command is not allowed from script");
 const READ_ONLY: Error = Error::new("ERR Write commands are not allowed from read-only scripts.");
 const FOREIGN_KEY: Error = Error::new("ERR Script attempted to access a non local key in a cluster node");
 const OTHER_SLOT: Error = Error::new("ERR Script attempted to access keys that do not hash to the same slot");
 
 /// Bytes that a message takes.
-pub(super) fn message_bytes(channel: &[u8], message: &[u8]) -> u64 {
+pub(in crate::command) fn message_bytes(channel: &[u8], message: &[u8]) -> u64 {
     (channel.len() + message.len() + MESSAGE) as u64
 }
 
 impl<'d, 'k> Access<'d, 'k> {
     /// `permissions` are the flags in the first line of the script, if it has one.
-    pub(super) fn new(
+    pub(in crate::command) fn new(
         data: Data<'d, 'k>,
         permissions: Option<Permissions>,
         keys: &[&[u8]],
@@ -134,18 +136,18 @@ impl<'d, 'k> Access<'d, 'k> {
     }
 
     /// The top-level command on data with this name, if the shard knows it.
-    pub(super) fn lookup(&self, name: &[u8]) -> Option<&'static Command> {
+    pub(in crate::command) fn lookup(&self, name: &[u8]) -> Option<&'static Command> {
         command::lookup_at(self.data.keyspace().rules.level, name)
     }
 
     /// Whether no script may call the command.
-    pub(super) fn forbids(&self, command: &Command) -> bool {
+    pub(in crate::command) fn forbids(&self, command: &Command) -> bool {
         command.flags.has(Flags::NOSCRIPT)
             || command.flags.has(Flags::WAS_NOSCRIPT) && !self.data.is_redis_8_6()
     }
 
     /// Checks that the script may call a command with these arguments.
-    pub(super) fn admit(&mut self, command: &Command, args: Args<'_>) -> Outcome {
+    pub(in crate::command) fn admit(&mut self, command: &Command, args: Args<'_>) -> Outcome {
         command.check_arity(args).map_err(|_| ARITY)?;
         if self.forbids(command) {
             return Err(NOT_ALLOWED);
@@ -176,7 +178,7 @@ impl<'d, 'k> Access<'d, 'k> {
         Ok(())
     }
 
-    pub(super) fn select(&mut self, index: &[u8]) -> Outcome {
+    pub(in crate::command) fn select(&mut self, index: &[u8]) -> Outcome {
         let databases = self.data.keyspace().databases();
         let index = command::integer(index)?;
         if i32::try_from(index).is_err() && self.data.is_redis_8_6() {
@@ -197,7 +199,7 @@ impl<'d, 'k> Access<'d, 'k> {
     }
 
     /// Keeps the script in the slots of these keys, unless it may use any.
-    pub(super) fn confine(&mut self, script_slots: ScriptSlots, keys: &[&[u8]]) {
+    pub(in crate::command) fn confine(&mut self, script_slots: ScriptSlots, keys: &[&[u8]]) {
         self.script_slots = script_slots;
         if script_slots != ScriptSlots::Any {
             self.declared_slots = keys.iter().map(|key| crate::slot_of(key)).collect();
@@ -206,7 +208,7 @@ impl<'d, 'k> Access<'d, 'k> {
     }
 
     /// What ends the script when it needs slots that it cannot use here.
-    pub(super) fn cross_slot_halt(&self) -> Halt {
+    pub(in crate::command) fn cross_slot_halt(&self) -> Halt {
         if self.script_slots == ScriptSlots::DeclaredOrFail { Halt::Strayed } else { Halt::CrossSlot }
     }
 
@@ -265,7 +267,13 @@ impl<'d, 'k> Access<'d, 'k> {
     }
 
     /// Keeps a message, unless all of them would take more than `most_bytes`.
-    pub(super) fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool, most_bytes: u64) -> bool {
+    pub(in crate::command) fn publish(
+        &mut self,
+        channel: &[u8],
+        message: &[u8],
+        sharded: bool,
+        most_bytes: u64,
+    ) -> bool {
         self.message_bytes += message_bytes(channel, message);
         let fits = self.message_bytes <= most_bytes;
         if fits {
@@ -279,14 +287,14 @@ impl<'d, 'k> Access<'d, 'k> {
         fits
     }
 
-    pub(super) fn log(&mut self, level: Level, text: &[u8]) {
+    pub(in crate::command) fn log(&mut self, level: Level, text: &[u8]) {
         if self.lines.len() < LINES {
             self.lines.push((level, text[..text.len().min(LINE_BYTES)].to_vec()));
         }
     }
 
     /// Passes on what the script has for the server: lines for the log and, if the script ended well, messages.
-    pub(super) fn finish(&self, is_done: bool, out: &mut dyn Sink) {
+    pub(in crate::command) fn finish(&self, is_done: bool, out: &mut dyn Sink) {
         self.lines.iter().for_each(|(level, text)| out.log(*level, text));
         for (channel, message, sharded, place) in self.messages.iter().filter(|_| is_done) {
             out.publish(channel, message, *sharded);

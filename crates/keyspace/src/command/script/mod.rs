@@ -1,17 +1,16 @@
 //! EVAL and its relatives, and SCRIPT.
 //!
-//! A script runs on one server ([`supervised`]), and the log holds its writes. Only in a log of level 1 does every replica run it ([`level_1`]).
+//! A script runs on one server ([`supervised`]), and the log holds its writes. Only in a log of level 1 does every replica run it ([`replay::script`]).
 //! A script that is killed or reaches a limit has changed nothing. One that fails with an error keeps its changes, as in Redis.
 //!
 //! Left out: the language itself, which is the crate `script`.
 
 mod caught;
 mod function;
-mod host;
-mod level_1;
+pub(super) mod host;
 pub(super) mod records;
 pub(crate) mod remote;
-mod reply;
+pub(super) mod reply;
 pub mod sources;
 mod supervised;
 
@@ -19,7 +18,7 @@ pub use function::{RunningFunction, function_stats};
 
 use super::{Command, Flags, Run, counted, number};
 use crate::access::context::ScriptReplication;
-use crate::command::help;
+use crate::command::{help, replay};
 use crate::{
     Args, Error, Halt, Keyspace, Outcome, Reader, Sink, Surroundings, Writer,
     keyspace::scripts::{Sha, compile, parse_sha, sha_of},
@@ -199,11 +198,11 @@ pub fn declares_no_writes(keyspace: &Keyspace, command: &Command, args: Args<'_>
 
 /// A script or a function that is about to run.
 #[derive(Clone, Copy)]
-struct Call<'a> {
+pub(super) struct Call<'a> {
     /// Its flags, if it has any.
-    permissions: Option<Permissions>,
-    keys: Args<'a>,
-    script: &'a dyn Fn(Budget, &mut dyn Host) -> kvorum_script::Outcome,
+    pub(super) permissions: Option<Permissions>,
+    pub(super) keys: Args<'a>,
+    pub(super) script: &'a dyn Fn(Budget, &mut dyn Host) -> kvorum_script::Outcome,
 }
 
 /// Runs a script or a function with its commands, and sends its reply.
@@ -237,7 +236,7 @@ fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Outcome {
             }
             supervised::run(data, supervisor, call, out)
         }
-        ScriptReplication::Verbatim => level_1::run(data, call, out),
+        ScriptReplication::Verbatim => replay::script::run(data, call, out),
     }
 }
 
@@ -252,7 +251,7 @@ fn halt_on_follower(surroundings: &dyn Surroundings, flags: Option<Permissions>)
 }
 
 /// The reply of a script that has ended in this way.
-fn answer(end: End, level: u16, out: &mut dyn Sink) -> Outcome {
+pub(super) fn answer(end: End, level: u16, out: &mut dyn Sink) -> Outcome {
     match end {
         End::Reply(reply) => {
             reply::send(&reply, level, out);
@@ -329,6 +328,6 @@ fn kill(_: &Reader<'_>, _: Args<'_>, _: &mut dyn Sink) -> Outcome {
 }
 
 fn help(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    help::of_data(reader, args, help::level_1::SCRIPT, out);
+    help::of_data(reader, args, out);
     Ok(())
 }

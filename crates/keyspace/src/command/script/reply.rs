@@ -12,8 +12,8 @@ use std::rc::Rc;
 const RESERVE_STEP_BYTES: u64 = 1 << 20;
 
 /// Collects the one reply of a command for a script.
-pub(super) struct Collector {
-    pub(super) readable: Option<crate::Readable>,
+pub(in crate::command) struct Collector {
+    pub(in crate::command) readable: Option<crate::Readable>,
     protocol: Protocol,
     /// The collections that are not complete yet, the outermost first.
     open: Vec<Open>,
@@ -22,7 +22,7 @@ pub(super) struct Collector {
     room: Option<u64>,
     bytes: u64,
     /// Grants the memory of a large reply.
-    pub(super) supervisor: Option<Rc<Supervisor>>,
+    pub(in crate::command) supervisor: Option<Rc<Supervisor>>,
     /// If set, the reply goes here as that of a [source](super::sources), and its strings are not collected.
     encoded: Option<Vec<u8>>,
 }
@@ -62,12 +62,12 @@ impl Open {
 }
 
 impl Collector {
-    pub(super) fn new(protocol: Protocol) -> Collector {
+    pub(in crate::command) fn new(protocol: Protocol) -> Collector {
         Collector::limited(protocol, u64::MAX)
     }
 
     /// A collector that keeps nothing more once the reply takes this many bytes.
-    pub(super) fn limited(protocol: Protocol, bytes: u64) -> Collector {
+    pub(in crate::command) fn limited(protocol: Protocol, bytes: u64) -> Collector {
         Collector {
             readable: None,
             protocol,
@@ -81,22 +81,22 @@ impl Collector {
     }
 
     /// A limited collector for [`into_encoded`](Self::into_encoded).
-    pub(super) fn encoding(protocol: Protocol, bytes: u64) -> Collector {
+    pub(in crate::command) fn encoding(protocol: Protocol, bytes: u64) -> Collector {
         Collector { encoded: Some(Vec::new()), ..Collector::limited(protocol, bytes) }
     }
 
     /// What [`sources::encode`] would make of the [reply](Self::finish).
-    pub(super) fn into_encoded(self) -> Vec<u8> {
+    pub(in crate::command) fn into_encoded(self) -> Vec<u8> {
         self.encoded.filter(|_| self.reply.is_some()).unwrap_or_default()
     }
 
     /// Whether the reply has exceeded the limit.
-    pub(super) fn is_cut(&self) -> bool {
+    pub(in crate::command) fn is_cut(&self) -> bool {
         self.room.is_none()
     }
 
     /// The memory that the reply takes.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(in crate::command) fn bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -113,7 +113,7 @@ impl Collector {
     }
 
     /// The reply; null if there was none.
-    pub(super) fn finish(self) -> Reply {
+    pub(in crate::command) fn finish(self) -> Reply {
         self.reply.unwrap_or(Reply::Null)
     }
 
@@ -257,7 +257,7 @@ impl Sink for Collector {
 }
 
 /// Sends the result of a script.
-pub(super) fn send(reply: &Reply, level: u16, out: &mut dyn Sink) {
+pub(in crate::command) fn send(reply: &Reply, level: u16, out: &mut dyn Sink) {
     match reply {
         Reply::Null => out.null(),
         Reply::Integer(value) => out.int(*value),

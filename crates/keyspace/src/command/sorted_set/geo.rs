@@ -73,7 +73,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         )
         .about("geo", "6.2.0", "Finds locations in a circle or box"),
     write("geosearchstore", -8, |writer, args, out| store(writer, args, Form::SearchStore, out))
-        .flags("denyoom stores_result")
+        .flags("denyoom")
         .across(Across::Values)
         .keys(&[key(1, "OW update"), key(2, "RO access")])
         .usage(
@@ -83,7 +83,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         )
         .about("geo", "6.2.0", "Stores the locations in a circle or box"),
     write("georadius", -6, |writer, args, out| store(writer, args, Form::RadiusStore, out))
-        .flags("denyoom movablekeys stores_result")
+        .flags("denyoom movablekeys")
         .across(Across::Values)
         .keys(&[key(1, "RO access"), after("STORE", 6), after("STOREDIST", 6)])
         .reads_as(|args| (stores(args, 6) == 0).then_some(&GEORADIUS_RO))
@@ -95,7 +95,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         )
         .about("geo", "3.2.0", "Finds or stores locations near a point"),
     write("georadiusbymember", -5, |writer, args, out| store(writer, args, Form::RadiusByMemberStore, out))
-        .flags("denyoom movablekeys stores_result")
+        .flags("denyoom movablekeys")
         .across(Across::Values)
         .keys(&[key(1, "RO access"), after("STORE", 5), after("STOREDIST", 5)])
         .reads_as(|args| (stores(args, 5) == 0).then_some(&GEORADIUSBYMEMBER_RO))

@@ -67,7 +67,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("key start:string stop:string [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]")
         .about("sorted-set", "1.2.0", "Returns a range of a sorted set"),
     write("zrangestore", -5, range::zrangestore)
-        .flags("denyoom stores_result")
+        .flags("denyoom")
         .across(Across::Values)
         .keys(&[key(1, "OW update"), key(2, "RO access")])
         .work(Work::Part(|value, args| range::selected(value, &args[3..], (None, None))))
@@ -181,7 +181,7 @@ pub(super) static COMMANDS: &[Command] = &[
         )
         .about("sorted-set", "6.2.0", "Computes a sorted set union"),
     write("zunionstore", -4, combine::zunionstore)
-        .flags("denyoom movablekeys stores_result")
+        .flags("denyoom movablekeys")
         .across(Across::Values)
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage(
@@ -197,7 +197,7 @@ pub(super) static COMMANDS: &[Command] = &[
         )
         .about("sorted-set", "6.2.0", "Computes a sorted set intersection"),
     write("zinterstore", -4, combine::zinterstore)
-        .flags("denyoom movablekeys stores_result")
+        .flags("denyoom movablekeys")
         .across(Across::Intersection)
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage(
@@ -217,7 +217,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .usage("numkeys key [key ...] [WITHSCORES]")
         .about("sorted-set", "6.2.0", "Computes a sorted set difference"),
     write("zdiffstore", -4, combine::zdiffstore)
-        .flags("denyoom movablekeys stores_result")
+        .flags("denyoom movablekeys")
         .across(Across::Difference)
         .keys(&[key(1, "OW update"), counted(2, "RO access")])
         .usage("destination numkeys key [key ...]")

@@ -44,7 +44,7 @@ pub(super) const XGROUP: Command = Command::new("xgroup", -2, Run::Container)
     ]);
 
 fn help(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
-    help::of_data(reader, args, help::level_1::XGROUP, out);
+    help::of_data(reader, args, out);
     Ok(())
 }
 

@@ -3,7 +3,6 @@
 use super::{
     change, exact_id, idle, no_group, of_record, reply_entries, reply_entry, reply_id, see_consumer,
 };
-use crate::access::budget::{SCRATCH_BYTES, SMALL_BYTES};
 use crate::argv::lowercase;
 use crate::{
     ArgVec, Args, Error, FEATURE_LEVEL, Feature, FeatureLevel, Outcome, Reader, Sink, Writer,
@@ -442,33 +441,6 @@ fn fitting_count(writer: &Writer<'_>, names: Args<'_>, group: &[u8]) -> usize {
     let most_pending = names.iter().filter_map(pending).max().unwrap_or(0);
     let fitting = writer.keyspace().growth_bytes() / PENDING_CHARGE;
     fitting.max(ALWAYS_PENDING.saturating_sub(most_pending)).div_ceil(names.len())
-}
-
-/// Below [`Feature::PartialDelivery`]: the arguments of an XREADGROUP with a lower COUNT, if the shard is so full that
-/// it might reject the original ones.
-pub(crate) fn with_fitting_count(
-    reader: &Reader<'_>,
-    args: Args<'_>,
-    free_bytes: usize,
-) -> Option<Vec<Vec<u8>>> {
-    let request = Request::parse(args, true, reader.keyspace().rules.level).ok()?;
-    // Half of the free memory is left for the entries in flight.
-    let count = ((free_bytes / 2).max(SMALL_BYTES) / PENDING_CHARGE / request.keys.len()).max(1);
-    let is_longer = |key: &&[u8]| {
-        reader
-            .peek(key)
-            .and_then(|record| record.value.stream().ok())
-            .is_some_and(|stream| stream.entries.len() > count)
-    };
-    let may_fail = !request.is_acknowledged
-        && !(1..=count).contains(&request.count)
-        && request.ids.contains(&&b">"[..])
-        && request.keys.iter().any(is_longer);
-    let requested = if request.count == 0 { usize::MAX } else { request.count };
-    let names = request.keys.iter().zip(request.ids).filter(|(_, id)| **id == b">").map(|(key, _)| *key);
-    let limit = if may_fail { count } else { requested };
-    let count = count_within(reader, names, request.group?.0, limit, SCRATCH_BYTES.max(free_bytes as u64));
-    (count < requested).then(|| request.with_count(args, count))
 }
 
 /// Delivers at most `limit` entries of one stream to a consumer.

@@ -110,7 +110,7 @@ pub struct Recovery {
     pub has_meta_majority: bool,
     /// The shards.
     pub shards: Vec<RecoveredShard>,
-    /// Why the new cluster does not have the newest level.
+    /// Why the new cluster keeps its old level, at which it serves no clients and evicts no keys.
     pub over_limit: Option<OverLimit>,
 }
 
@@ -374,8 +374,7 @@ impl NewCluster {
         let sizes = data.iter().map(|data| Recount::of(|level| data.keyspace().used_memory_at(level)));
         let sizes: BTreeMap<_, _> = old.shards.iter().map(|shard| shard.id).zip(sizes).collect();
         let is_recounted = data.iter().map(ShardMachine::level).fold(old.level, u16::max) <= OLD_LEVEL;
-        let fits =
-            recount::check(&topology, |shard| sizes[&shard.id], |_| config.data_memory.at(topology.level));
+        let fits = recount::check(&topology, |shard| sizes[&shard.id], |_| config.data_memory);
         let over_limit = fits.err().filter(|_| is_recounted);
         if over_limit.is_some() {
             let layout = Layout { level: OLD_LEVEL, ..topology.layout().clone() };

@@ -290,8 +290,7 @@ async fn data_that_does_not_fit_at_level_3_is_recovered_at_level_2() {
     leave(old.path(), &topology("old", 7), 1, [Some(&[1]), None, None]).await;
     for (limit, level) in [(50, 2), (1 << 20, kvorum_cluster::FEATURE_LEVEL)] {
         let new = tempfile::tempdir().unwrap();
-        let mut config =
-            NodeConfig { data_memory: limit.into(), ..NodeConfig::new(new.path().into(), "h", 7100) };
+        let mut config = NodeConfig { data_memory: limit, ..NodeConfig::new(new.path().into(), "h", 7100) };
         config.wal.reserve_bytes = 0;
         let made = recover(&[old.path().to_owned()], &[], Some(&config)).await.unwrap();
         let (_, stored) = OldDirectory::open(&Environment::real(), new.path()).unwrap().topology().unwrap();

@@ -3,17 +3,15 @@
 use super::migration::run;
 use super::*;
 use crate::{Batch, MemoryPool, MemoryUse, PoolLimits, Publication, SubmitError};
-use kvorum_cluster::{FEATURE_LEVEL, MAX_MEMORY_POLICY};
-use kvorum_keyspace::command::transaction::Transaction;
+use kvorum_cluster::MAX_MEMORY_POLICY;
 use kvorum_keyspace::{POLICIES, lookup};
 
 const MIB: u64 = 1 << 20;
 const SETTLED: Duration = Duration::from_secs(2);
 
 /// The leaders of two shards: that of `{b}` on server 1, and that of `{a}` on server 2.
-async fn two_shards(level: u16) -> (Town, [Shard; 2]) {
-    let mut town = Town::without_cluster().await;
-    town.restart_with(3, Some(level)).await;
+async fn two_shards() -> (Town, [Shard; 2]) {
+    let town = Town::without_cluster().await;
     town.create(Durability::QuorumFsync, 2, 3).await;
     let leader = |id: u16| town.node(u64::from(id) + 1).shard(ShardId(id)).filter(Shard::serves_for_sure);
     let leaders = eventually("the preferred leaders", || Some([leader(0)?, leader(1)?])).await;
@@ -46,7 +44,7 @@ async fn append(shard: &Shard, key: &str, bytes: u64) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_full_cache_evicts_for_a_large_value_also_in_another_shard() {
-    let (town, [full, empty]) = two_shards(FEATURE_LEVEL).await;
+    let (town, [full, empty]) = two_shards().await;
     for key in 0..100 {
         run(&full, &["SETRANGE", &format!("{{b}}{key}"), "100000", "x"]).await;
     }
@@ -71,7 +69,7 @@ async fn a_full_cache_evicts_for_a_large_value_also_in_another_shard() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_collects_the_writes_of_two_leaders_one_after_the_other() {
-    let (town, [first, second]) = two_shards(FEATURE_LEVEL).await;
+    let (town, [first, second]) = two_shards().await;
     let [_, _, pool] = [1, 2, 3].map(|server| limit_pool(&town, server, 9 * MIB));
     let delay = Duration::from_millis(10);
     town.network
@@ -88,22 +86,6 @@ async fn a_follower_collects_the_writes_of_two_leaders_one_after_the_other() {
     assert_eq!(outcome, (true, true, 3));
     assert!(town.node(3).shards_here().iter().all(|shard| shard.used_bytes() > 3 * MIB));
     assert_eq!(pool.used(MemoryUse::Clients), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_transaction_at_level_2_needs_room_for_its_real_size() {
-    let (town, [shard, _]) = two_shards(2).await;
-    let mut transaction = Transaction::default();
-    for _ in 0..1100 {
-        transaction.push(lookup(b"SET").unwrap(), 0, &[b"SET", b"{b}", &[b'x'; 1000]]);
-    }
-    let (command, args) = transaction.command();
-    for (pool_bytes, fits) in [(MIB / 2, false), (MIB, true)] {
-        limit_pool(&town, 1, pool_bytes);
-        let mut batch = Batch::new();
-        batch.push(command, 0, &args);
-        assert_eq!(is_accepted(&shard, batch).await, fits);
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{Batch, MemoryPool, MemoryUse, PoolLimits, Reshard};
 use futures::future::join_all;
-use kvorum_cluster::{FEATURE_LEVEL, MoveEnd, Phase};
+use kvorum_cluster::{MoveEnd, Phase};
 use kvorum_keyspace::lookup;
 use kvorum_raft::NetworkFaults;
 
@@ -18,9 +18,8 @@ struct Zones {
 }
 
 impl Zones {
-    async fn new(level: u16, keys: usize) -> Zones {
-        let mut town = Town::without_cluster().await;
-        town.restart_with(3, Some(level)).await;
+    async fn new(keys: usize) -> Zones {
+        let town = Town::without_cluster().await;
         town.create(Durability::QuorumFsync, 2, 3).await;
         let leader = |server, id| town.node(server).shard(id).filter(Shard::serves_for_sure);
         let (source, target) =
@@ -80,7 +79,7 @@ pub(super) async fn run(shard: &Shard, words: &[&str]) -> String {
 #[tokio::test(start_paused = true)]
 async fn a_migration_reaches_25_megabytes_per_second_and_does_not_delay_writes_on_the_target() {
     let keys = 320;
-    let zones = Zones::new(FEATURE_LEVEL, keys).await;
+    let zones = Zones::new(keys).await;
     zones.begin().await;
     let began = Instant::now();
     let ((), (latency, _)) = tokio::join!(zones.finish(), zones.repeat(&zones.target, &["INCR", "{a}n"]));
@@ -92,31 +91,29 @@ async fn a_migration_reaches_25_megabytes_per_second_and_does_not_delay_writes_o
 
 #[tokio::test(start_paused = true)]
 async fn a_migration_finishes_under_writes_that_are_faster_than_its_stream() {
-    for level in [2, FEATURE_LEVEL] {
-        let zones = Zones::new(level, 2).await;
-        let value = "x".repeat(VALUE_BYTES / 2);
-        let set = ["SET", "{b}0", &value];
-        let migration = async {
-            zones.begin().await;
-            let node = zones.town.node(1);
-            let shows_backlog = async || {
-                let status = node.0.moves.status(false).await.unwrap();
-                status.progress.get(&1).is_some_and(|progress| progress.backlog >= value.len() as u64)
-            };
-            wait::until("the progress shows the backlog", shows_backlog).await.unwrap();
-            zones.finish().await;
+    let zones = Zones::new(2).await;
+    let value = "x".repeat(VALUE_BYTES / 2);
+    let set = ["SET", "{b}0", &value];
+    let migration = async {
+        zones.begin().await;
+        let node = zones.town.node(1);
+        let shows_backlog = async || {
+            let status = node.0.moves.status(false).await.unwrap();
+            status.progress.get(&1).is_some_and(|progress| progress.backlog >= value.len() as u64)
         };
-        let writers = join_all((0..3).map(|_| zones.repeat(&zones.source, &set)));
-        let counter = zones.repeat(&zones.source, &["INCR", "{b}n"]);
-        let ((), _, (latency, count)) = tokio::join!(migration, writers, counter);
-        assert!(latency < Duration::from_millis(500), "level {level}: {latency:?}");
-        assert_eq!(run(&zones.target, &["INCRBY", "{b}n", "0"]).await, count);
-    }
+        wait::until("the progress shows the backlog", shows_backlog).await.unwrap();
+        zones.finish().await;
+    };
+    let writers = join_all((0..3).map(|_| zones.repeat(&zones.source, &set)));
+    let counter = zones.repeat(&zones.source, &["INCR", "{b}n"]);
+    let ((), _, (latency, count)) = tokio::join!(migration, writers, counter);
+    assert!(latency < Duration::from_millis(500), "{latency:?}");
+    assert_eq!(run(&zones.target, &["INCRBY", "{b}n", "0"]).await, count);
 }
 
 #[tokio::test(start_paused = true)]
 async fn pieces_in_flight_are_sent_again_to_the_next_leader_of_the_target() {
-    let mut zones = Zones::new(FEATURE_LEVEL, 40).await;
+    let mut zones = Zones::new(40).await;
     zones.begin().await;
     eventually("some pieces", || zones.target.staged_bytes() > 500_000).await;
     let attempt = zones.target.last_move().unwrap().attempt;
@@ -129,7 +126,7 @@ async fn pieces_in_flight_are_sent_again_to_the_next_leader_of_the_target() {
 
 #[tokio::test(start_paused = true)]
 async fn a_script_on_the_target_runs_between_the_pieces_and_its_flush_fails_the_migration() {
-    let zones = Zones::new(FEATURE_LEVEL, 100).await;
+    let zones = Zones::new(100).await;
     zones.begin().await;
     eventually("some pieces", || zones.target.staged_bytes() > 500_000).await;
     assert_eq!(run(&zones.target, &["EVAL", "return redis.call('flushall')", "0"]).await, "OK");
@@ -140,7 +137,7 @@ async fn a_script_on_the_target_runs_between_the_pieces_and_its_flush_fails_the_
 
 #[tokio::test(start_paused = true)]
 async fn a_migration_that_starts_in_the_middle_of_a_deployment_waits_for_it() {
-    let zones = Zones::new(FEATURE_LEVEL, 1).await;
+    let zones = Zones::new(1).await;
     let deploy = async |shard: &Shard, version: u8| {
         let code = format!("#!lua name=lib\nredis.register_function('f', function() return {version} end)");
         assert_eq!(run(shard, &["FUNCTION", "LOAD", "REPLACE", &code]).await, "lib");
@@ -156,7 +153,7 @@ async fn a_migration_that_starts_in_the_middle_of_a_deployment_waits_for_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_shard_of_a_nearly_empty_cluster_gets_an_even_share_of_the_slots() {
-    let zones = Zones::new(FEATURE_LEVEL, 1).await;
+    let zones = Zones::new(1).await;
     zones.reshard(Reshard::AddShards { count: 1, fills: true }).await;
     eventually("the end of the migrations", || zones.town.topology().moves.queue.is_empty()).await;
     let counts: Vec<usize> = zones.town.topology().shards.iter().map(|shard| shard.slots.len()).collect();
@@ -175,8 +172,7 @@ impl Zones {
 
 #[tokio::test(start_paused = true)]
 async fn a_migration_under_fast_writes_finishes_within_a_small_pool_at_its_first_attempt() {
-    // Level 2 sends one piece at a time, so the writes outrun it.
-    let zones = Zones::new(2, 40).await;
+    let zones = Zones::new(40).await;
     let pool = zones.small_pool();
     zones.begin().await;
     let attempt = eventually("an attempt", || zones.source.last_move()).await.attempt;
@@ -195,7 +191,7 @@ async fn a_migration_under_fast_writes_finishes_within_a_small_pool_at_its_first
 
 #[tokio::test(start_paused = true)]
 async fn the_backlog_for_a_target_that_does_not_answer_is_dropped_at_the_limit_of_the_pool() {
-    let zones = Zones::new(FEATURE_LEVEL, 20).await;
+    let zones = Zones::new(20).await;
     let pool = zones.small_pool();
     zones.begin().await;
     eventually("a piece", || zones.target.staged_bytes() > 0).await;

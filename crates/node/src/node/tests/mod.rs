@@ -158,6 +158,13 @@ impl Town {
     /// Creates a cluster: of one server without durability, otherwise of all three. Only the first `reached` servers are adopted at first.
     async fn create(&self, durability: Durability, shards: u16, reached: u64) {
         let all = if durability == Durability::None { 1 } else { 3 };
+        let level = (1..=all).map(|id| self.node(id).config().build.level).min().unwrap();
+        self.create_at(level, durability, shards, reached).await;
+    }
+
+    /// The same at any level, as an earlier version has done it.
+    async fn create_at(&self, level: u16, durability: Durability, shards: u16, reached: u64) {
+        let all = if durability == Durability::None { 1 } else { 3 };
         let servers = (1..=all).map(|id| NewServer {
             id: ServerId(id),
             host: host(id),
@@ -175,7 +182,7 @@ impl Town {
             hash_seed: [7; 16],
             id_seed: 1,
             servers: servers.collect(),
-            level: (1..=all).map(|id| self.node(id).config().build.level).min().unwrap(),
+            level,
         });
         let members = (1..=all).map(|id| rpc::MetaMember {
             replica: id,

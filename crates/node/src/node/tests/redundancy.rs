@@ -47,10 +47,7 @@ impl Town {
 #[tokio::test(start_paused = true)]
 async fn an_upgraded_cluster_wants_its_present_count_and_restores_it() {
     let mut town = Town::without_cluster().await;
-    town.kill(3);
-    town.machines.get_mut(&3).unwrap().level = Some(2);
-    town.start(3).await;
-    town.create(Durability::QuorumFsync, 1, 3).await;
+    town.create_at(2, Durability::QuorumFsync, 1, 3).await;
     town.must_set(0).await;
     town.kill_and_remove(3).await;
     town.await_shortages(&[ShortageCause::NoServer; 2]).await;
@@ -157,31 +154,24 @@ async fn another_server_may_stop_as_soon_as_a_new_one_is_ready() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_whose_shards_serve_is_ready_without_the_meta_group() {
-    for level in [2, 3] {
-        let mut town = Town::without_cluster().await;
-        town.restart_with(3, Some(level)).await;
-        town.create(Durability::QuorumFsync, 1, 3).await;
-        town.leader(&[1, 2, 3]).await;
-        town.change(1, Change::Want(rpc::WantReplicas { replicas: 1 })).await.unwrap();
-        town.settled(&[1, 2, 3], 1).await;
-        town.await_shortages(&[]).await;
-        town.kill(2);
-        town.kill(3);
-        town.await_shortages(&[ShortageCause::NoMajority]).await;
-        eventually("readiness", || town.node(1).unready().is_empty()).await;
+    let mut town = Town::without_cluster().await;
+    town.create(Durability::QuorumFsync, 1, 3).await;
+    town.leader(&[1, 2, 3]).await;
+    town.change(1, Change::Want(rpc::WantReplicas { replicas: 1 })).await.unwrap();
+    town.settled(&[1, 2, 3], 1).await;
+    town.await_shortages(&[]).await;
+    town.kill(2);
+    town.kill(3);
+    town.await_shortages(&[ShortageCause::NoMajority]).await;
+    eventually("readiness", || town.node(1).unready().is_empty()).await;
 
-        town.kill(1);
-        town.start(1).await;
-        if level == 2 {
-            town.await_shortages(&[ShortageCause::NoMajority]).await;
-        } else {
-            // The other two servers may have recovered the shard meanwhile.
-            sleep(Duration::from_secs(5)).await;
-            assert!(!town.shard(1).unwrap().serves());
-            town.start(2).await;
-        }
-        eventually("readiness after a restart", || town.node(1).unready().is_empty()).await;
-    }
+    town.kill(1);
+    town.start(1).await;
+    // The other two servers may have recovered the shard meanwhile.
+    sleep(Duration::from_secs(5)).await;
+    assert!(!town.shard(1).unwrap().serves());
+    town.start(2).await;
+    eventually("readiness after a restart", || town.node(1).unready().is_empty()).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,18 +3,16 @@
 use super::migration::run;
 use super::*;
 use crate::{Reshard, ReshardPlan, ReshardRequest};
-use kvorum_cluster::{FEATURE_LEVEL, MAX_MEMORY, MAX_MEMORY_POLICY, MoveEnd};
+use kvorum_cluster::{MAX_MEMORY, MAX_MEMORY_POLICY, MoveEnd};
 use kvorum_keyspace::POLICIES;
-use kvorum_proto::admin::change_request::Change;
 
 const KEYS: usize = 150;
 const ANNOUNCED: Duration = Duration::from_millis(500);
 
 impl Town {
     /// Two shards on three servers, with keys that have no TTL.
-    async fn filled(level: u16, policy: &str) -> Town {
-        let mut town = Town::without_cluster().await;
-        town.restart_with(3, Some(level)).await;
+    async fn filled(policy: &str) -> Town {
+        let town = Town::without_cluster().await;
         town.create(Durability::QuorumFsync, 2, 3).await;
         town.set_policy(policy).await;
         for key in 0..KEYS {
@@ -75,7 +73,7 @@ const REMOVE: Reshard = Reshard::RemoveShard(ShardId(1));
 async fn full_servers_migrate_slots_without_evicting_keys_or_rejecting_writes() {
     let range = Reshard::MoveSlots(vec![("0-2000".parse().unwrap(), ShardId(1))]);
     for (policy, reshard) in [("allkeys-lru", ADD), ("noeviction", range)] {
-        let town = Town::filled(FEATURE_LEVEL, policy).await;
+        let town = Town::filled(policy).await;
         town.limit_servers(&[1, 2, 3], town.bytes()).await;
         let longest = Duration::from_millis(8);
         town.network.set_faults(kvorum_raft::NetworkFaults { longest, ..Default::default() }, 1);
@@ -90,24 +88,22 @@ async fn full_servers_migrate_slots_without_evicting_keys_or_rejecting_writes() 
 
 #[tokio::test(start_paused = true)]
 async fn a_merge_beyond_maxmemory_needs_evictable_keys_and_consent() {
-    for level in [2, FEATURE_LEVEL] {
-        let town = Town::filled(level, "volatile-lru").await;
-        town.limit_shards(town.bytes() * 3 / 4).await;
-        let why = town.plan(REMOVE, true).await.unwrap_err().to_string();
-        assert!(why.contains("maxmemory is") && !why.contains("--allow-eviction"), "{why}");
-        town.set_policy("allkeys-lru").await;
-        assert!(town.plan(REMOVE, false).await.unwrap_err().to_string().contains("--allow-eviction"));
-        assert_eq!(town.keys(), KEYS);
-        assert_eq!(town.plan(REMOVE, true).await.unwrap().evicts, Some(true));
-        assert_eq!(town.failure().await, None);
-        assert!(town.keys() < KEYS);
-    }
+    let town = Town::filled("volatile-lru").await;
+    town.limit_shards(town.bytes() * 3 / 4).await;
+    let why = town.plan(REMOVE, true).await.unwrap_err().to_string();
+    assert!(why.contains("maxmemory is") && !why.contains("--allow-eviction"), "{why}");
+    town.set_policy("allkeys-lru").await;
+    assert!(town.plan(REMOVE, false).await.unwrap_err().to_string().contains("--allow-eviction"));
+    assert_eq!(town.keys(), KEYS);
+    assert_eq!(town.plan(REMOVE, true).await.unwrap().evicts, Some(true));
+    assert_eq!(town.failure().await, None);
+    assert!(town.keys() < KEYS);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_migration_fails_instead_of_evicting_when_the_data_grows() {
     for limit in ["maxmemory", "server-memory"] {
-        let town = Town::filled(FEATURE_LEVEL, "allkeys-lru").await;
+        let town = Town::filled("allkeys-lru").await;
         match limit {
             "maxmemory" => town.limit_shards(town.bytes() * 11 / 10).await,
             _ => town.limit_servers(&[3], town.bytes() * 16 / 10).await,
@@ -128,7 +124,7 @@ async fn a_migration_fails_instead_of_evicting_when_the_data_grows() {
 #[tokio::test(start_paused = true)]
 async fn staged_keys_of_a_source_without_a_leader_evict_only_with_consent() {
     for allow_eviction in [false, true] {
-        let town = Town::filled(FEATURE_LEVEL, "allkeys-lru").await;
+        let town = Town::filled("allkeys-lru").await;
         let bytes = town.bytes();
         let half = Reshard::MoveSlots(vec![("0-8191".parse().unwrap(), ShardId(1))]);
         town.node(1)
@@ -153,7 +149,7 @@ async fn staged_keys_of_a_source_without_a_leader_evict_only_with_consent() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_shard_avoids_a_server_without_room() {
-    let mut town = Town::filled(FEATURE_LEVEL, "allkeys-lru").await;
+    let mut town = Town::filled("allkeys-lru").await;
     town.add_machine(4).await;
     town.join(1, 4, false).await.unwrap();
     let is_chosen = async |limit| {
@@ -166,22 +162,4 @@ async fn a_new_shard_avoids_a_server_without_room() {
     town.machines[&4].disk.fill();
     eventually("a full disk", || town.node(4).is_disk_full()).await;
     assert!(!is_chosen(town.bytes()).await);
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_upgrade_that_would_exceed_a_limit_needs_consent() {
-    let mut town = Town::filled(2, "noeviction").await;
-    town.restart_with(3, None).await;
-    let finish = async |allow_over_limit| {
-        town.change(1, Change::Finish(rpc::FinishUpgrade { allow_over_limit })).await
-    };
-    town.limit_servers(&[3], town.bytes()).await;
-    let why = finish(false).await.unwrap_err().to_string();
-    assert!(why.contains("on server 3") && why.contains(&format!("instead of {}", town.bytes())), "{why}");
-    town.limit_servers(&[3], u64::MAX).await;
-    town.limit_shards(town.bytes() * 55 / 100).await;
-    assert!(finish(false).await.unwrap_err().to_string().contains("Raise maxmemory"));
-    assert_eq!(town.topology().level, 2);
-    finish(true).await.unwrap();
-    eventually("the new level", || town.topology().level == FEATURE_LEVEL).await;
 }

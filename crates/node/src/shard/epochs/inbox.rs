@@ -72,9 +72,6 @@ impl Shard {
         if self.rejects_as_displaced(&batch, &mut *out) {
             return Ok(out);
         }
-        if !self.0.replica.active_level().supports(Feature::CrossSlot) {
-            return Err(SubmitError::NeedsUpgrade(Feature::CrossSlot.level()));
-        }
         if batch.tag().is_none() {
             return Err(SubmitError::SessionClosed);
         }

@@ -2,19 +2,13 @@
 
 use super::upload::UploadError;
 use crate::memory::large_writes::WriteTicket;
-use crate::memory::pool::MemoryUse;
 use crate::shard::batch::BatchItem;
 use crate::shard::memory::Counted;
 use crate::shard::state::ShardState;
-use kvorum_cluster::{Feature, FeatureLevel};
-use kvorum_keyspace::argv;
 use std::time::Duration;
 
 /// How often a waiting write checks again.
 const POLL: Duration = Duration::from_millis(2);
-
-/// About the most that a small command allocates beyond its accounted size, without [`Feature::AllocatedSizes`].
-const UNACCOUNTED_BYTES: u64 = 512;
 
 /// The memory of a large write on its leader, until the write is answered.
 pub(crate) struct UploadPermit {
@@ -32,7 +26,7 @@ impl UploadPermit {
         mut timeout: Duration,
     ) -> Result<UploadPermit, UploadError> {
         let bytes = write.packed.len() as u64;
-        if grows && !(replica.memory.admits_large(bytes, 0) && fits_unaccounted(replica, write)) {
+        if grows && !replica.memory.admits_large(bytes, 0) {
             return Err(UploadError::OutOfMemory);
         }
         let mut ticket = replica.large_writes.lead(bytes);
@@ -56,14 +50,4 @@ impl UploadPermit {
             || replica.memory.admits_large(self.ticket.bytes(), self.ticket.other_bytes());
         if fits { Ok(()) } else { Err(UploadError::OutOfMemory) }
     }
-}
-
-/// Below level 3, `apply` limits a transaction only in accounted bytes, which may be a sixth of the real ones.
-fn fits_unaccounted(replica: &ShardState, write: BatchItem<'_>) -> bool {
-    if !write.command.transaction || replica.active_level().supports(Feature::AllocatedSizes) {
-        return true;
-    }
-    let commands = argv::take_varint(&mut { write.packed }).unwrap_or(0);
-    commands * UNACCOUNTED_BYTES + replica.pool.used(MemoryUse::Clients)
-        <= replica.pool.limit(MemoryUse::Clients)
 }

@@ -55,7 +55,7 @@ impl Proposer {
             builder.tick(TICK_LIMIT.max(TICK_PER_WRITE * writes as u64));
         }
         for submission in &submissions {
-            add_batch(&mut builder, header.feature_level, submission, is_in_place);
+            add_batch(&mut builder, submission, is_in_place);
         }
         eviction.add_to(&mut builder);
         // Writes that may grow the data have already been rejected individually.
@@ -98,16 +98,16 @@ impl Proposer {
         // Scripts must not grow the data either, unless a large write is already in the log.
         let full = full && !submissions.iter().any(Submission::is_uploaded);
         let header = self.header();
-        Header { out_of_memory: full || self.is_out_of_memory(&header), ..header }
+        Header { out_of_memory: full || self.is_out_of_memory(), ..header }
     }
 }
 
 /// With `is_in_place`, leaves out the bytes of the batch's only command.
-fn add_batch(builder: &mut EntryBuilder, level: u16, submission: &Submission, is_in_place: bool) {
+fn add_batch(builder: &mut EntryBuilder, submission: &Submission, is_in_place: bool) {
     let batch = &submission.batch;
     let log = BatchLog::of(batch);
     if let Some(log) = &log {
-        for part in log.header(level, &*submission.out) {
+        for part in log.header(&*submission.out) {
             builder.session(part);
         }
     }

@@ -4,7 +4,7 @@
 
 use super::Proposer;
 use super::submission::Submission;
-use kvorum_cluster::EntryBuilder;
+use kvorum_cluster::{EntryBuilder, FeatureLevel};
 use kvorum_keyspace::Choice;
 
 /// The victims of an entry without writes. Clients wait behind it, so a lowered limit is reached in small steps.
@@ -47,6 +47,10 @@ impl Proposer {
     /// in flight.
     pub(super) fn eviction(&self, most_victims: usize, is_alone: bool, with_uses: bool) -> Eviction {
         let (replica, mut eviction) = (&self.replica, Eviction::default());
+        // The limits count allocated bytes, which an unserved level may not.
+        if !replica.level().is_served() {
+            return eviction;
+        }
         let Some(limit) = replica.memory.eviction_limit(self.views.max_memory()) else { return eviction };
         if with_uses && replica.memory.counts_uses() {
             eviction.uses = replica.with(|machine| machine.keyspace().take_hints());

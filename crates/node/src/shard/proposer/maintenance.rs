@@ -4,7 +4,7 @@
 use super::entry::{Completion, InFlight};
 use super::eviction::{Eviction, STEP_VICTIMS};
 use super::{Proposer, TICK_LIMIT};
-use kvorum_cluster::{Configure, EntryBuilder, Feature, FeatureLevel, Mode, clock_offset};
+use kvorum_cluster::{Configure, EntryBuilder, FeatureLevel, Mode, clock_offset};
 use kvorum_keyspace::{argv, command::blocking};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -163,10 +163,7 @@ impl Proposer {
         let (version, settings) = (topology.version, topology.settings_in_shards());
         let databases = topology.databases.max(last.databases);
         let mode = if topology.mode == Mode::Cluster { Mode::Cluster } else { last.mode };
-        let level = self.replica.level();
-        if databases > last.databases && !level.supports(Feature::PinnedDatabases)
-            || mode != last.mode && !level.supports(Feature::Conversion)
-        {
+        if !self.replica.level().is_served() {
             // A tick raises the level first.
             return None;
         }

@@ -30,7 +30,7 @@ use crate::local::config::ReadMode;
 use crate::local::views::Views;
 use crate::shard::scripts::ReadSite;
 use crate::shard::state::{NO_ROOM, ShardState};
-use kvorum_cluster::{Configure, Feature, FeatureLevel, Header};
+use kvorum_cluster::{Configure, Header};
 use kvorum_keyspace::{Budget, Error, Evictor};
 use kvorum_raft::wal::{Purpose, Wal};
 use kvorum_raft::{Environment, Group};
@@ -169,23 +169,17 @@ impl Proposer {
             && self.capacity.may_grow(&self.group.borrow_status(), self.environment.now())
     }
 
-    /// Whether an entry must reject all commands that may grow the data. With [`Feature::MemoryBudget`], the
-    /// replicas check the budget for each command instead.
-    fn is_out_of_memory(&self, header: &Header) -> bool {
-        let most = header.budget.max_memory.min(header.budget.ceiling);
-        !header.feature_level.supports(Feature::MemoryBudget) && self.replica.used_bytes() > most
-            || self.capacity.is_memory_short(|| self.group.borrow_status().clone())
-                && !self.replica.memory.evicts_when_short()
+    /// Whether an entry must reject all commands that may grow the data, whatever its budget allows.
+    fn is_out_of_memory(&self) -> bool {
+        self.capacity.is_memory_short(|| self.group.borrow_status().clone())
+            && !self.replica.memory.evicts_when_short()
     }
 
     /// The budget of the next entry, and the error of all its commands that may grow the data.
     pub(crate) fn limits(&self) -> (Budget, Option<Error>) {
         let header = self.header();
         let no_room = (!self.may_grow()).then(|| Error::owned(NO_ROOM.to_vec()));
-        (
-            header.budget,
-            no_room.or_else(|| self.is_out_of_memory(&header).then_some(Error::OVER_SERVER_MEMORY)),
-        )
+        (header.budget, no_room.or_else(|| self.is_out_of_memory().then_some(Error::OVER_SERVER_MEMORY)))
     }
 
     fn leads(&self) -> bool {

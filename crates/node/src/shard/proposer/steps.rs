@@ -235,7 +235,7 @@ impl Proposer {
         let feature = epoch_parts.first().copied().and_then(EpochPart::feature_of);
         let feature = if rounds.is_empty() { feature } else { Some(Feature::PreparedRounds) };
         let round_bytes: usize = rounds.iter().map(|round| round.parts.len()).sum();
-        let is_full = || !self.may_grow() || self.is_out_of_memory(&header);
+        let is_full = || !self.may_grow() || self.is_out_of_memory();
         let refusal = if !self.replica.is_configured()
             || !self.leads()
             || !header.feature_level.supports(Feature::SlotMigration)

@@ -7,7 +7,7 @@ use crate::shard::rounds::QueuedRun;
 use crate::shard::rounds::marks::Mark;
 use crate::shard::sessions::BatchLog;
 use crate::shard::state::Draft;
-use kvorum_cluster::{BatchRejection, Feature, FeatureLevel, Footprint};
+use kvorum_cluster::{BatchRejection, Footprint};
 use kvorum_keyspace::{Command, Decoded};
 use std::collections::VecDeque;
 use std::num::NonZero;
@@ -157,11 +157,9 @@ impl Submission {
         self.drafts.clear();
     }
 
-    /// Whether the batch goes through a trial at this feature level.
-    pub(crate) fn needs_trial(&self, level: u16) -> bool {
-        self.batch.runs_lua()
-            && level.supports(Feature::ScriptEffects)
-            && matches!(self.upload, Upload::NotNeeded)
+    /// Whether the batch goes through a trial.
+    pub(crate) fn needs_trial(&self) -> bool {
+        self.batch.runs_lua() && matches!(self.upload, Upload::NotNeeded)
     }
 
     /// The chunks of a trial have displaced those of the batch's large write, if it had any.

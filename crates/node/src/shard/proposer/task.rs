@@ -302,8 +302,7 @@ impl ShardView for LiveShard<'_> {
     }
 
     fn has_only_reads(&self) -> bool {
-        let level = self.proposer.replica.active_level();
-        !self.waiting.iter().any(|submission| submission.batch.is_logged() || submission.needs_trial(level))
+        !self.waiting.iter().any(|submission| submission.batch.is_logged() || submission.needs_trial())
     }
 
     fn is_bulk(&self) -> bool {
@@ -315,7 +314,7 @@ impl ShardView for LiveShard<'_> {
     }
 
     fn next_entry(&self) -> EntryPlan {
-        trial::next_entry(self.waiting, self.proposer.replica.active_level())
+        trial::next_entry(self.waiting)
     }
 
     fn is_leader(&self) -> bool {

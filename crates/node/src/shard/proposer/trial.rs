@@ -21,9 +21,9 @@ use std::time::Duration;
 const PASSED_ON: Duration = Duration::from_millis(100);
 
 /// Selects the batches of the next entry. An entry never has both scripts and an uploaded write.
-pub(super) fn next_entry(waiting: &[Submission], level: u16) -> EntryPlan {
+pub(super) fn next_entry(waiting: &[Submission]) -> EntryPlan {
     let fitting = &waiting[..entry_length(waiting)];
-    let Some(script) = fitting.iter().position(|submission| submission.needs_trial(level)) else {
+    let Some(script) = fitting.iter().position(|submission| submission.needs_trial()) else {
         return EntryPlan::Commands(fitting.len());
     };
     match fitting.iter().position(|submission| !matches!(submission.upload, Upload::NotNeeded)) {

@@ -6,9 +6,7 @@ use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use crate::shard::proposer::steps::{Control, StepError, Steps};
 use crate::shard::state::ShardState;
-use kvorum_cluster::{
-    BatchTag, Feature, FeatureLevel, Mode, PreparedPart, SessionKey, SessionPart, SlotSet, needs_upgrade,
-};
+use kvorum_cluster::{BatchTag, FeatureLevel, Mode, PreparedPart, SessionKey, SessionPart, SlotSet};
 use kvorum_resp::Protocol;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,9 +47,6 @@ pub enum SessionError {
     /// The replica is not the leader, a majority did not respond in time, or the session was closed at once.
     #[error("CLUSTERDOWN The cluster is down")]
     NotLeader,
-    /// Sessions need this feature level.
-    #[error("{}", needs_upgrade(*.0))]
-    NeedsUpgrade(u16),
     /// The shard has its maximum number of open sessions.
     #[error("ERR max number of endpoint sessions reached for this shard")]
     TooMany,
@@ -72,8 +67,8 @@ impl Shard {
         previous: Option<SessionKey>,
         unanswered: &[(u32, u64)],
     ) -> Result<(ShardSession, Vec<BatchVerdict>), SessionError> {
-        if !self.0.replica.active_level().supports(Feature::Sessions) {
-            return Err(SessionError::NeedsUpgrade(Feature::Sessions.level()));
+        if !self.0.replica.active_level().is_served() {
+            return Err(SessionError::NotLeader);
         }
         #[cfg(feature = "bugs")]
         let early = kvorum_bugs::has(kvorum_bugs::Bug::AskedBeforeClosing)

@@ -5,7 +5,7 @@
 
 use super::{SinkContents, references};
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
-use kvorum_cluster::{BatchOptions, BatchTag, Feature, FeatureLevel, LoggedReply, SessionPart};
+use kvorum_cluster::{BatchOptions, BatchTag, LoggedReply, SessionPart};
 use kvorum_keyspace::command::sources::ReplySource;
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Flags};
@@ -47,11 +47,7 @@ impl<'a> BatchLog<'a> {
     }
 
     /// The parts that precede the commands in an entry of this level. `out` is the sink of the batch.
-    pub(crate) fn header(
-        &self,
-        level: u16,
-        out: &dyn ReplySink,
-    ) -> impl Iterator<Item = SessionPart<'static>> + use<> {
+    pub(crate) fn header(&self, out: &dyn ReplySink) -> impl Iterator<Item = SessionPart<'static>> + use<> {
         let mut parts = self.len as u64;
         let mut is_withheld = false;
         for item in self.batch.iter().take(self.len).filter(|item| !item.refused) {
@@ -62,15 +58,10 @@ impl<'a> BatchLog<'a> {
                 is_withheld |= has_label_query(&item, |query| out.readable(query).is_some());
             }
         }
-        let options = match level.supports(Feature::BoundedReplies) {
-            // A trial measures the replies itself, because later scripts depend on where the batch ends.
-            true => {
-                let run = self.batch.run();
-                let is_metered = self.len > 1 && !self.batch.is_tried() && run.is_none();
-                BatchOptions { user: self.batch.user(), is_metered, run }
-            }
-            false => BatchOptions::default(),
-        };
+        let run = self.batch.run();
+        // A trial measures the replies itself, because later scripts depend on where the batch ends.
+        let is_metered = self.len > 1 && !self.batch.is_tried() && run.is_none();
+        let options = BatchOptions { user: self.batch.user(), is_metered, run };
         let header = SessionPart::Batch { tag: self.tag, parts: parts + u64::from(is_withheld), options };
         [header].into_iter().chain(is_withheld.then_some(SessionPart::Reply(LoggedReply::Withheld)))
     }

@@ -33,11 +33,9 @@ use crate::shard::proposer::submission::Submission;
 use crate::shard::rounds::LocalRounds;
 use crate::shard::scripts::Scripts;
 use crate::shard::sessions::{LocalSessions, ReplyCaches};
-use kvorum_cluster::{
-    BASE_LEVEL, Durability, Feature, FeatureLevel, ReplicaId, ShardId, ShardMachine, Topology,
-};
+use kvorum_cluster::{BASE_LEVEL, Durability, ReplicaId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::scratch::{Demand, Scope};
-use kvorum_keyspace::{Budget, Command, DefragCounts, DefragStep, Effect, Keyspace};
+use kvorum_keyspace::{Budget, DefragCounts, DefragStep, Effect, Keyspace};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -262,24 +260,11 @@ impl ShardState {
         self.machine.try_read().is_none()
     }
 
-    /// Guards the writes that `apply` cannot check. Level 1 has no trials, and so no precautions.
+    /// Guards the writes that `apply` cannot check, because only the leader knows the servers' clocks.
     pub(crate) fn take_precautions(&self, batch: &mut Batch) {
-        let level = self.level();
-        if !level.supports(Feature::ScriptEffects) {
-            return;
-        }
         if self.clock.ahead_ms().is_some() {
-            batch.take_precautions(Command::is_write, |command, _, args| command.clock_precaution(args));
+            batch.try_absolute_expiries();
         }
-        if level.supports(Feature::PeakMemory) {
-            return;
-        }
-        batch.take_precautions(Command::may_need_precaution, |command, db, args| {
-            let machine = self.machine.try_read().filter(|machine| db < machine.keyspace().databases());
-            let reader = machine.as_ref().map(|it| it.keyspace().reader(db, it.clock_ms(), it.clock_ms()));
-            let free_bytes = self.budget().room.saturating_sub(self.used_bytes());
-            command.precaution(reader.as_ref(), args, usize::try_from(free_bytes).unwrap_or(usize::MAX))
-        });
     }
 
     /// Uses the redo stream between two entries. `work` must be short, and must change no data.

@@ -9,8 +9,7 @@ use crate::shard::scripts::{Place, ReadSite, Terms};
 use crate::shard::sessions::BatchLog;
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{
-    BATCH_REPLY_BYTES, EntryBuilder, Feature, FeatureLevel, Header, LoggedReply, Refusal, SessionPart,
-    ShardMachine, Trial,
+    BATCH_REPLY_BYTES, EntryBuilder, Header, LoggedReply, Refusal, SessionPart, ShardMachine, Trial,
 };
 use kvorum_keyspace::command::transaction::refused;
 use kvorum_keyspace::scratch::Demand;
@@ -106,7 +105,7 @@ impl ShardState {
         for submission in submissions {
             let before = trial.len_bytes();
             if submission.cancellation.start() {
-                halt = self.try_batch(&mut trial, header.feature_level, submission, &terms).err();
+                halt = self.try_batch(&mut trial, submission, &terms).err();
             }
             if halt.is_some() {
                 trial.cut(before);
@@ -134,7 +133,6 @@ impl ShardState {
     fn try_batch(
         &self,
         trial: &mut Trial<'_>,
-        level: u16,
         submission: &mut Submission,
         terms: &Terms,
     ) -> Result<(), (Halt, usize)> {
@@ -151,10 +149,10 @@ impl ShardState {
         let is_first = trial.len_bytes() == 0;
         batch.set_tried(true);
         let mut log = BatchLog::of(batch);
-        for part in log.iter().flat_map(|log| log.header(level, &**out)) {
+        for part in log.iter().flat_map(|log| log.header(&**out)) {
             trial.session(part);
         }
-        let is_bounded = batch.tag().is_some() && level.supports(Feature::BoundedReplies);
+        let is_bounded = batch.tag().is_some();
         let reply_limit = is_bounded.then(|| self.sessions.replies.reply_limit());
         // The reads behind the last of these end by themselves.
         let last_logged = (0..batch.len()).rfind(|n| batch.logs(*n)).unwrap_or(0);
@@ -196,7 +194,7 @@ impl ShardState {
             let argv = item.argv().expect("a batch holds what it packed itself");
             let (mut draft, mut watch) = (out.draft(), Stopwatch::start(&**out));
             let supervisor = self.scripts.supervise(item.command, terms.clone());
-            if log.is_some() && level.supports(Feature::ReplyReferences) {
+            if log.is_some() {
                 supervisor.keep_sources(reply_limit.unwrap_or(0));
             }
             let runs = trial.catch_up();

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use anyhow::{Result, bail, ensure};
-use kvorum_cluster::{Feature, FeatureLevel, Mode};
-use kvorum_node::{AdminClient, ConversionReport, CrossSlotRules, Rejection, StandaloneFeature};
+use anyhow::{Result, ensure};
+use kvorum_cluster::Mode;
+use kvorum_node::{AdminClient, ConversionReport, CrossSlotRules, StandaloneFeature};
 
 use super::args::ServerArgs;
 use super::databases::await_databases;
@@ -75,8 +75,6 @@ pub(super) async fn run(admin: &Admin, args: &Args) -> Result<()> {
         }
         return print("the cluster is already in cluster mode\n");
     }
-    let level = Feature::Conversion.level();
-    ensure!(before.level.supports(Feature::Conversion), Rejection::NeedsUpgrade { level });
     let report = client.query(AdminClient::check_conversion).await?;
     print(&changes(&report))?;
     reject_obstacles(&report)?;
@@ -128,26 +126,13 @@ fn changes(report: &ConversionReport) -> String {
 }
 
 fn reject_obstacles(report: &ConversionReport) -> Result<()> {
-    if !report.has_obstacles() {
-        return Ok(());
-    }
-    let mut text = "no changes made".to_owned();
-    for proxy in report.uses_of(StandaloneFeature::OldProxy) {
-        let _ = write!(
-            text,
-            "\na proxy of Kvorum 0.3 is connected from {}; upgrade it",
-            sanitized(&proxy.client)
-        );
-    }
-    if report.rules.count > 0 {
-        let _ = write!(
-            text,
-            "\ncluster mode has no compaction rules between slots of database 0; rename these time series to share \
-             a hash tag, or delete the rules:{}",
-            listed(&report.rules)
-        );
-    }
-    bail!(text)
+    ensure!(
+        !report.has_obstacles(),
+        "no changes made\ncluster mode has no compaction rules between slots of database 0; rename these time series to \
+         share a hash tag, or delete the rules:{}",
+        listed(&report.rules)
+    );
+    Ok(())
 }
 
 /// Starts a line for each rule.

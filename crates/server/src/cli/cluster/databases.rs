@@ -1,62 +1,21 @@
-//! `kvorum cluster enable-databases`: adds the pinned databases to a cluster that was created without them.
+//! Steps of the commands that give a cluster its pinned databases: `upgrade --finish` and `convert`.
 //!
 //! A client that has ignored a rejected SELECT keeps its keys in database 0, and would no longer find them. So the
-//! command names such clients before it changes anything.
+//! upgrade names such clients before it changes anything.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_cluster::{Feature, FeatureLevel, Mode};
-use kvorum_node::{AdminClient, ClusterStatus, FailoverClient, Rejection};
+use kvorum_cluster::Mode;
+use kvorum_node::{AdminClient, ClusterStatus, FailoverClient};
 use tokio::time::{Instant, sleep};
 
-use super::args::ServerArgs;
-use super::prompt;
-use crate::cli::access::Admin;
-use crate::cli::output::print;
 use crate::cli::terminal::sanitized;
 
 /// Time that the shards get to serve the databases, and the pause between two looks at them.
 const SHARDS_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(100);
-
-/// Arguments of `kvorum cluster enable-databases`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct EnableArgs {
-    #[command(flatten)]
-    pub(super) cluster: ServerArgs,
-    /// Only list the clients whose SELECT was rejected
-    #[arg(long)]
-    dry_run: bool,
-    /// Do not ask for confirmation; required without a terminal
-    #[arg(long, short)]
-    yes: bool,
-}
-
-pub(super) async fn enable(admin: &Admin, args: &EnableArgs) -> Result<()> {
-    let mut client = admin.connect_with_failover(&args.cluster.server).await?;
-    let before = client.current().status_with_problems().await?;
-    if before.mode == Mode::Standalone {
-        return print("a cluster in standalone mode already has all its databases\n");
-    }
-    let is_new = before.databases.0.is_empty();
-    if is_new {
-        print(&affected_clients(&before))?;
-        let level = Feature::PinnedDatabases.level();
-        ensure!(before.level.supports(Feature::PinnedDatabases), Rejection::NeedsUpgrade { level });
-        if args.dry_run {
-            return print("dry run: no changes made\n");
-        }
-        if !args.yes {
-            ensure!(prompt::is_interactive(), "no changes made; to enable the databases, add --yes");
-            prompt::confirm("Enable databases 1 to 15? This cannot be undone.")?;
-        }
-        client.current().enable_databases().await?;
-    }
-    await_databases(&mut client, "the databases are enabled").await?;
-    print(if is_new { "databases 1 to 15 are enabled\n" } else { "databases 1 to 15 are already enabled\n" })
-}
 
 /// Waits until the logs of the shards have the pinned databases. `done` begins the error.
 pub(super) async fn await_databases(client: &mut FailoverClient, done: &str) -> Result<()> {

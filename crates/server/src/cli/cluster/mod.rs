@@ -75,8 +75,6 @@ pub(crate) enum Command {
     PreferZone(placement::ZoneArgs),
     /// Show server versions, or finish a rolling upgrade
     Upgrade(upgrade::Args),
-    /// Add databases 1 to 15 to an upgraded cluster in cluster mode
-    EnableDatabases(databases::EnableArgs),
     /// Stop accepting writes, so that a standby can be promoted without loss
     Demote(demote::Args),
     /// Require TLS between servers; all of them must already have the cluster secret
@@ -118,7 +116,6 @@ impl Command {
             Command::MoveDb(args) => &mut args.moves.server,
             Command::Demote(args) => &mut args.cluster.server,
             Command::Convert(args) => &mut args.cluster.server,
-            Command::EnableDatabases(args) => &mut args.cluster.server,
         };
         Some((server, Scope::Cluster))
     }
@@ -147,7 +144,6 @@ pub(crate) fn run(mut command: Command, admin: &Admin, access: &ClientAccess) ->
             Command::RemoveShard(args) => reshard::remove(admin, args).await,
             Command::MoveSlots(args) => reshard::move_slots(admin, args).await,
             Command::MoveDb(args) => reshard::move_database(admin, args).await,
-            Command::EnableDatabases(args) => databases::enable(admin, &args).await,
             Command::Moves(args) => reshard::moves(admin, args).await,
             Command::Replicas(args) => members::set_replicas(admin, &args).await,
             Command::Prefer(args) => members::prefer(admin, &args).await,

@@ -14,7 +14,6 @@ use kvorum_config::{Config, Source};
 use kvorum_node::{Cut, Interrupted, RecoveredShard, Recovery};
 
 use super::events::utc;
-use super::upgrade;
 use crate::cli::output::{columns, quoted};
 use crate::cli::process::lock;
 use kvorum_progress::bytes;
@@ -87,8 +86,8 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
     let target = kvorum::node_config(&config);
     let made = kvorum_node::recover(&args.data, &cuts, Some(&target)).await?;
     let warning = match made.over_limit {
-        Some(_) => upgrade::kept_level(made.over_limit),
-        None => memory_warning(&made.shards, target.data_memory.allocated).unwrap_or_default(),
+        Some(why) => format!("\nThe new cluster serves no clients until its data fits: {why}.\n"),
+        None => memory_warning(&made.shards, target.data_memory).unwrap_or_default(),
     };
     let peer = Address::new(config.peer_host(), config.peer_port());
     Ok(report(&made, now_ms()) + &what_now(&made, &config.dir, &peer) + &warning)

@@ -198,7 +198,7 @@ pub(super) async fn move_database(admin: &Admin, args: DatabaseArgs) -> Result<(
     ensure!(status.mode == Mode::Cluster, "in standalone mode, one shard has all databases");
     ensure!(
         !status.databases.0.is_empty(),
-        "the cluster has only database 0; add the others with `kvorum cluster enable-databases`"
+        "the cluster has only database 0; add the others with `kvorum cluster upgrade --finish`"
     );
     let waits = !moves.dry_run && !moves.no_wait;
     move_slots(admin, SlotsArgs { slots, to, moves })

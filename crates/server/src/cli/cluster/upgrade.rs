@@ -3,19 +3,16 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use kvorum_cluster::level::changes_between;
-use kvorum_cluster::recount::{OLD_LEVEL, OverLimit};
-use kvorum_cluster::{Address, FEATURE_LEVEL, Feature, FeatureLevel, Mode, VersionOf};
+use kvorum_cluster::{Address, FEATURE_LEVEL, Feature, FeatureLevel, Mode, UnservedLevel, VersionOf};
 use kvorum_node::{AdminClient, AdminError, ClusterStatus};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::databases::{affected_clients, await_databases};
 use crate::cli::access::Admin;
 use crate::cli::output::{columns, print};
 
-/// Time-out for the version of a server.
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that the shards get to reach the cluster's new level, and the pause between two looks at them.
 const SHARDS_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(100);
@@ -26,10 +23,11 @@ pub(crate) struct Args {
     /// Any address of a server (host, host:port or URL), or a comma-separated list to try in order
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7198")]
     pub(super) server: String,
-    /// Enable the new version's features; rollback is no longer possible afterwards
+    /// Enable the new version's features; rollback is no longer possible afterwards. A cluster from Kvorum 0.3 or
+    /// earlier first continues without the servers that do not answer
     #[arg(long)]
     finish: bool,
-    /// Finish even if the new memory accounting makes the cluster evict keys or reject writes
+    /// Continue with data of Kvorum 0.2 or earlier, although it now exceeds a memory limit
     #[arg(long, requires = "finish")]
     allow_over_limit: bool,
     /// Finish although a server has rejected a client's SELECT
@@ -40,10 +38,11 @@ pub(crate) struct Args {
 /// Runs the command, and returns its output.
 pub(crate) async fn run(admin: &Admin, args: &Args) -> Result<String> {
     if !args.finish {
-        return Ok(report(&status(admin, &args.server).await?, &args.server));
+        return Ok(report(&admin.connect(&args.server).await?.status().await?, &args.server));
     }
     let before = admin.connect(&args.server).await?.status_with_problems().await?;
-    let gains_defaults = !before.level.supports(Feature::UpgradedDefaults)
+    let gains_defaults = before.level.is_served()
+        && !before.level.supports(Feature::UpgradedDefaults)
         && before
             .servers
             .iter()
@@ -60,6 +59,12 @@ pub(crate) async fn run(admin: &Admin, args: &Args) -> Result<String> {
     if from == level {
         return Ok(format!("the cluster is already at feature level {level}\n"));
     }
+    if !from.is_served() {
+        return Ok(format!(
+            "the cluster serves clients again (feature level {level}); when all servers are up, run this command again \
+             to finish the upgrade\n"
+        ));
+    }
     let mut text = String::new();
     if level.supports(Feature::UpgradedDefaults) && before.mode == Mode::Cluster {
         // Without the password, the status is no longer available. The shards hold early commands meanwhile.
@@ -75,13 +80,8 @@ pub(crate) async fn run(admin: &Admin, args: &Args) -> Result<String> {
 
 /// Raises the level of the cluster, and waits until each shard has it. Returns the levels before and after.
 pub(crate) async fn finish(admin: &Admin, server: &str, allow_over_limit: bool) -> Result<(u16, u16)> {
-    let before = status(admin, server).await?;
-    let mut builds = before.servers.iter().filter_map(|row| Some((row.id, row.build.as_ref()?)));
+    let before = admin.connect(server).await?.status().await?;
     let newest = newest_level(&before);
-    // A server of Kvorum 0.1 would not understand the request.
-    if let Some((id, build)) = builds.find(|(_, build)| build.level <= before.level && build.level < newest) {
-        bail!("server {id} runs version {build}; upgrade it to {} first", VersionOf(newest));
-    }
     let mut client = admin.connect_with_failover(server).await?;
     if newest > before.level {
         client.current().finish_upgrade(allow_over_limit).await?;
@@ -138,33 +138,6 @@ async fn await_replicas(client: &mut AdminClient, before: u16, deadline: Instant
     }
 }
 
-/// Whether [`finish`] has failed because the data would exceed a memory limit.
-pub(crate) fn is_over_limit(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(AdminError::OverLimit { .. }))
-}
-
-/// Explains why a new cluster does not have the newest level; empty if it has.
-pub(crate) fn kept_level(why: Option<OverLimit>) -> String {
-    let explain = |why| {
-        format!(
-            "The cluster keeps feature level {OLD_LEVEL}: {why}. Then run `kvorum cluster upgrade --finish`.\n"
-        )
-    };
-    why.map(explain).unwrap_or_default()
-}
-
-/// The status, with the versions that a server of Kvorum 0.1 leaves out.
-async fn status(admin: &Admin, server: &str) -> Result<ClusterStatus> {
-    let mut status = admin.connect(server).await?.status().await?;
-    let unknown = status.servers.iter_mut().filter(|row| row.up && row.build.is_none());
-    let asking = unknown.map(async |row| {
-        let described = async { admin.connect(&row.peer).await?.describe().await };
-        row.build = timeout(DESCRIBE_TIMEOUT, described).await.ok().and_then(|found| Some(found.ok()?.build));
-    });
-    futures::future::join_all(asking).await;
-    Ok(status)
-}
-
 /// The highest level that a server knows.
 fn newest_level(status: &ClusterStatus) -> u16 {
     status.servers.iter().filter_map(|row| Some(row.build.as_ref()?.level)).fold(status.level, u16::max)
@@ -180,6 +153,12 @@ fn report(status: &ClusterStatus, server: &str) -> String {
         vec![row.id.to_string(), Address::new(&row.host, row.base_port).into(), state.to_owned(), version]
     });
     columns(&mut text, &["server", "address", "state", "version"], rows.collect());
+    if !level.is_served() {
+        return format!(
+            "{text}\nAn upgrade is in progress: {}. See `kvorum cluster status`.\n",
+            UnservedLevel(*level)
+        );
+    }
     let newest = newest_level(status).max(FEATURE_LEVEL);
     if newest == *level {
         return text + "\nNo upgrade is pending.\n";

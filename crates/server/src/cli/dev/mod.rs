@@ -359,10 +359,7 @@ async fn finish_upgrade(admin: &Admin, overview: &Overview) {
     // The servers have just started, and may not know each other or a leader yet.
     let deadline = Instant::now() + TIMEOUT;
     let mut finished = upgrade::finish(admin, &server.peer, false).await;
-    while finished.as_ref().is_err_and(|error| !upgrade::is_over_limit(error))
-        && overview.servers.iter().all(|server| server.up)
-        && Instant::now() < deadline
-    {
+    while finished.is_err() && overview.servers.iter().all(|server| server.up) && Instant::now() < deadline {
         sleep(POLL).await;
         finished = upgrade::finish(admin, &server.peer, false).await;
     }

@@ -65,7 +65,6 @@ pub(super) fn restore(
         durability: Some(plan.durability),
         settings: flags.cluster.by_name().clone(),
         seed: None,
-        level: None,
         overrides: options.overrides.overrides(),
     };
     let restoration =

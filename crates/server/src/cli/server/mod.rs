@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use kvorum_cluster::BASE_LEVEL;
+use kvorum_cluster::OLDEST_SERVED_LEVEL;
 use kvorum_config::Config;
 use kvorum_frontend::{Control, Frontend, LiveSettings, ServeError, ServerStatus};
 use kvorum_node::{Failure, Node};
@@ -119,7 +119,7 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
     if let Some(level) =
         std::env::var("KVORUM_FEATURE_LEVEL").ok().and_then(|level| level.parse::<u16>().ok())
     {
-        of_node.build.level = level.clamp(BASE_LEVEL, of_node.build.level);
+        of_node.build.level = level.clamp(OLDEST_SERVED_LEVEL, of_node.build.level);
     }
     let node = Node::start(of_node).await?;
     info!(

@@ -109,21 +109,6 @@ impl Dump {
         bytes
     }
 
-    /// Whether RESTORE rejects the type below feature level 3.
-    pub(crate) fn needs_level_3(&self) -> bool {
-        matches!(self.kind, MODULE | STREAM_8_6)
-    }
-
-    /// Makes RESTORE ignore the idempotency state of a stream, which follows a complete stream of Redis 7.2.
-    /// Returns whether the value may have had such state.
-    pub(crate) fn hide_idempotency(&mut self) -> bool {
-        let has_state = self.kind == STREAM_8_6;
-        if has_state {
-            self.kind = STREAM_7_2;
-        }
-        has_state
-    }
-
     /// The argument of RESTORE, in memory.
     pub(crate) fn to_bytes(&self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![self.kind];

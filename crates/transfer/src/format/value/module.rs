@@ -17,7 +17,7 @@ use crate::format::{FormatError, ReadError};
 /// The reason why a series is unsupported.
 pub(crate) const UNREADABLE_SERIES: &str =
     "time series that RedisTimeSeries before 1.8 wrote, or that exceed the limits for labels and rules";
-/// The reason for a series on a cluster that lacks the module's format.
+/// The reason for a series that an export of such a cluster names, and leaves out.
 pub(crate) const SERIES_BELOW_LEVEL_3: &str = "time series (require feature level 3)";
 
 /// The module type whose auxiliary data define the search indexes.

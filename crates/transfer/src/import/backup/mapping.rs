@@ -1,6 +1,6 @@
 //! Decides which keys of a backup the target gets, and with which names and TTLs.
 
-use kvorum_keyspace::{Feature, FeatureLevel, StoredKey};
+use kvorum_keyspace::StoredKey;
 
 use crate::destination::route::Router;
 use crate::selection::Selection;
@@ -31,9 +31,6 @@ impl KeyMapping<'_> {
         }
         if let Some(reason) = key.module_kind().and_then(|kind| self.router.modules.refusal(kind)) {
             return Some(reason);
-        }
-        if key.needs_level_3() && !self.router.level.supports(Feature::Redis86) {
-            return Some("compaction rules and streams that require feature level 3".to_owned());
         }
         self.router.refuses_database(key.db.into())
     }

@@ -7,10 +7,7 @@ use crate::acl::file::AclFile;
 use crate::command::integer;
 use crate::port::{BACKLOG, PortContext};
 use crate::route::addressing::Addressing;
-use kvorum_cluster::{
-    ClusterSetting, Feature, FeatureLevel, NOTIFY_EVENTS, SETTINGS, SettingValue, SettingValues, ShownRole,
-    Unit,
-};
+use kvorum_cluster::{ClusterSetting, NOTIFY_EVENTS, SETTINGS, SettingValue, SettingValues, ShownRole, Unit};
 use kvorum_config::{
     EventClasses, IMMUTABLE, Password, PortProperties, RedisSetting, RewriteScope, ServerSetting,
     SettingChange, is_secret_setting, parse_cluster_value, show_cluster_value,
@@ -114,12 +111,7 @@ impl Parameter {
     /// Parses a new value, or returns Redis's error text.
     fn parse(self, text: &[u8], context: PortContext<'_>) -> Result<Effect, String> {
         match self {
-            Parameter::Own(row)
-                if row.name() == "requirepass"
-                    && context
-                        .replica
-                        .is_some_and(|replica| replica.view().topology.level.supports(Feature::AclUsers)) =>
-            {
+            Parameter::Own(row) if row.name() == "requirepass" && context.replica.is_some() => {
                 Ok(Effect::Password(text.into()))
             }
             Parameter::Own(row) => {

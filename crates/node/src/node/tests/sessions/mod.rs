@@ -6,8 +6,8 @@ mod large_replies;
 use super::*;
 use crate::shard::sessions::{Recorder, forward_replies};
 use crate::{
-    Batch, BatchVerdict, CHUNK_BYTES, MemoryUse, ReadError, ReplySink, Reshard, Served, SessionError,
-    ShardSession, SinkContents, SubmitError, Waiter,
+    Batch, BatchVerdict, CHUNK_BYTES, MemoryUse, ReadError, ReplySink, Reshard, Served, ShardSession,
+    SinkContents, SubmitError, Waiter,
 };
 use kvorum_cluster::{BatchTag, SessionKey, ShardMachine};
 use kvorum_keyspace::command::transaction::Transaction;
@@ -326,14 +326,4 @@ async fn a_drained_shard_stays_until_its_sessions_are_forgotten_or_expire() {
         sleep(Duration::from_secs(if forgets { 1 } else { 55 })).await;
         assert!(town.topology().has_removed(SHARD));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn sessions_need_level_3() {
-    let mut town = Town::without_cluster().await;
-    town.machines.get_mut(&1).unwrap().level = Some(2);
-    town.restart_all().await;
-    town.create(Durability::QuorumFsync, 1, 3).await;
-    let outcome = town.leading().await.open_session(TOKEN, None, &[]).await;
-    assert_eq!(outcome.err(), Some(SessionError::NeedsUpgrade(3)));
 }

@@ -2,7 +2,23 @@
 //!
 //! These texts are those of Redis 7.0: copyright (c) 2006-2020, Salvatore Sanfilippo, under the licence in `LICENSE-REDIS`.
 
-pub(crate) const OBJECT: &[&str] = &[
+use crate::Sink;
+
+/// Writes the help of the container with this name.
+pub(in crate::command) fn write(container: &[u8], out: &mut dyn Sink) {
+    let lines = match container.to_ascii_lowercase().as_slice() {
+        b"object" => OBJECT,
+        b"script" => SCRIPT,
+        b"function" => FUNCTION,
+        b"xgroup" => XGROUP,
+        b"xinfo" => XINFO,
+        _ => &[],
+    };
+    out.array(lines.len());
+    lines.iter().for_each(|line| out.simple(line));
+}
+
+const OBJECT: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ENCODING <key>",
     "    Return the kind of internal representation used in order to store the value",
@@ -20,7 +36,7 @@ pub(crate) const OBJECT: &[&str] = &[
     "    Prints this help.",
 ];
 
-pub(crate) const FUNCTION: &[&str] = &[
+const FUNCTION: &[&str] = &[
     "FUNCTION <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "LOAD [REPLACE] <FUNCTION CODE>",
     "    Create a new library with the given library name and code.",
@@ -63,7 +79,7 @@ pub(crate) const FUNCTION: &[&str] = &[
     "    Prints this help.",
 ];
 
-pub(crate) const SCRIPT: &[&str] = &[
+const SCRIPT: &[&str] = &[
     "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "DEBUG (YES|SYNC|NO)",
     "    Set the debug mode for subsequent scripts executed.",
@@ -83,7 +99,7 @@ pub(crate) const SCRIPT: &[&str] = &[
     "    Prints this help.",
 ];
 
-pub(crate) const XGROUP: &[&str] = &[
+const XGROUP: &[&str] = &[
     "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CREATE <key> <groupname> <id|$> [option]",
     "    Create a new consumer group. Options are:",
@@ -103,7 +119,7 @@ pub(crate) const XGROUP: &[&str] = &[
     "    Prints this help.",
 ];
 
-pub(crate) const XINFO: &[&str] = &[
+const XINFO: &[&str] = &[
     "XINFO <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CONSUMERS <key> <groupname>",
     "    Show consumers of <groupname>.",

@@ -6,7 +6,7 @@
 use crate::{Feature, FeatureLevel};
 
 /// The frozen description of a subcommand, if it has one.
-pub(super) fn description(name: &str, level: u16) -> Option<&'static str> {
+pub(in crate::command) fn description(name: &str, level: u16) -> Option<&'static str> {
     Some(match name {
         "function|delete" => "Removes a library",
         "function|dump" => "All libraries as bytes",

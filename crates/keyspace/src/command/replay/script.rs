@@ -2,15 +2,17 @@
 //!
 //! Contract: replies and prices are frozen; the corpus guards them. From level 2 on, no entry holds a script.
 
-use super::host::{ARITY, Access, CALL, Data, NOT_ALLOWED, TOO_MUCH, UNKNOWN, message_bytes};
-use super::reply::Collector;
-use super::{Call, answer};
+use crate::command::script::host::{
+    ARITY, Access, CALL, Data, NOT_ALLOWED, TOO_MUCH, UNKNOWN, message_bytes,
+};
+use crate::command::script::reply::Collector;
+use crate::command::script::{Call, answer};
 use crate::{Args, Error, Outcome, Run, Sink, command, command::Command, command::Flags};
 use kvorum_script::{Answer, Budget, End, Host, Level, Protocol, Reply};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Runs a script, and sends its reply. One that exhausts its budget is taken back.
-pub(super) fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Outcome {
+pub(in crate::command) fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Outcome {
     let level = data.keyspace().rules.level;
     let limits = data.keyspace().limits().clone();
     let budget = Budget { work: limits.script_work, memory: limits.script_memory };
