@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from chart_rollouts import rollouts
-from chart_runbooks import recover_and_scale_down, restore_and_disaster_recovery
+from chart_runbooks import full_stop, recover_and_scale_down, restore_and_disaster_recovery
 from control_plane import control_plane
 from nodes import ZONE, container_of, nodes
 from release import CHART, Release
@@ -97,7 +97,7 @@ def cluster_with_tls(release: Release) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--image", default="kvorum:latest")
-    scenarios = [standalone, rollouts, cluster_with_tls, recover_and_scale_down, restore_and_disaster_recovery]
+    scenarios = [standalone, rollouts, cluster_with_tls, recover_and_scale_down, restore_and_disaster_recovery, full_stop]
     parser.add_argument("--only", choices=[scenario.__name__ for scenario in scenarios])
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, network(), control_plane(folder := Path(name)) as api, nodes(api, folder, ZONES):

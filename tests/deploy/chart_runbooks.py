@@ -1,14 +1,16 @@
 """Scenarios of chart.py that execute the commands of the manual's Kubernetes runbooks."""
 
+import json
 import re
 import shlex
+import shutil
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from nodes import logs_of
 from release import CHART, Release
-from shell import ROOT, check, refusal, wait
+from shell import ROOT, check, refusal, run, wait
 
 LOCATION = "/backups/kvorum"
 # These keys are in three different shards.
@@ -17,7 +19,7 @@ KEYS = ["a", "b", "c"]
 
 def steps(release: Release, heading: str, placeholders: dict[str, str]) -> list[Callable[[], str]]:
     """The shell commands of a section."""
-    pages = [(ROOT / "docs" / page).read_text() for page in ("operate/kubernetes.md", "recover/kubernetes.md")]
+    pages = [(ROOT / "docs" / page).read_text() for page in ("operate/kubernetes.md", "recover/kubernetes.md", "upgrade/older.md")]
     [text] = [text for text in pages if f"# {heading}\n" in text]
     section = text.split(f"# {heading}\n")[1].split("\n##")[0]
     script = "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL))
@@ -61,6 +63,28 @@ def check_data(release: Release, servers: int, value: str) -> Any:
 
 def pods_of(shard: Any) -> set[str]:
     return {replica["addr"].split(".")[0] for replica in shard["replicas"]}
+
+
+def full_stop(release: Release) -> None:
+    """The volumes of the chart of 0.3 get the directories of that release, whose servers had other addresses."""
+    released = ROOT / "tests/released"
+    release.upgrade("--wait", chart=released / "9df63f1-chart.tar.gz", cluster={"mode": "cluster"}, endpoint={"enabled": True})
+    stop, upgrade = steps(release, "With the Helm chart", {"TAG": release.image.rsplit(":", 1)[1]})
+    stop()
+    for number in range(3):
+        volume = release.api.kubeconfig.parent / release.get("persistentvolumeclaim", f"data-kvorum-{number}")["spec"]["volumeName"]
+        shutil.rmtree(volume)
+        volume.mkdir()
+        run("tar", "-xzf", released / "9df63f1.tar.gz", "-C", volume, "--strip-components=2", "--exclude=kvorum.toml",
+            f"cluster-killed/server-{number + 1}")
+        run("chown", "--recursive", "10001:10001", volume)
+    upgrade()
+    expected = [json.loads(line) for line in (released / "9df63f1.expected.txt").read_text().splitlines()]
+    values = {command[1]: reply for cluster, _, command, reply in expected if cluster == "cluster-killed" and command[0] == "GET"}
+    for key in ["snapshot0:s1", "tail0:s1"]:
+        check(wait("a read succeeds", partial(release.redis, endpoint(release), "get", key)) == values[key], f"{key} is lost")
+    wait("the upgrade finishes", lambda: check("is finished" in release.kvorum("cluster", "upgrade", "--finish"), "not yet"))
+    print("the data of 0.3 is served after a full stop")
 
 
 def recover_and_scale_down(release: Release) -> None:

@@ -15,8 +15,6 @@ from control_plane import control_plane
 from release import CHART, Release
 from shell import ROOT, check, refusal, wait
 
-RELEASED_CHART = ROOT / "tests/released/0021cce-chart.tar.gz"
-
 
 def equal(actual: object, expected: object) -> None:
     check(actual == expected, f"expected {expected!r}, got {actual!r}")
@@ -36,10 +34,10 @@ def pod_template(release: Release) -> Any:
 
 
 def released_fields(pod: Any) -> Any:
-    """A pod spec without what the released charts lack."""
+    """A pod spec without the variable that was renamed."""
     [container] = pod["containers"]
-    env = [it for it in container["env"] if it["name"] not in ("KVORUM_NODE_NAME", "KVORUM_SHUTDOWN_QUORUM_WAIT")]
-    return pod | {"containers": [container | {"env": env}], "terminationGracePeriodSeconds": None}
+    env = [it for it in container["env"] if it["name"] not in ("KVORUM_LEADER_PORT", "KVORUM_ENDPOINT_PORT")]
+    return pod | {"containers": [container | {"env": env}]}
 
 
 def changes_of_the_cluster_values_are_noticed(release: Release) -> None:
@@ -50,7 +48,7 @@ def changes_of_the_cluster_values_are_noticed(release: Release) -> None:
     contains(release.upgrade(cluster={"mode": "cluster", "shards": 6}), "cluster.shards was 3")
     [container] = pod_template(release)["spec"]["containers"]
     check(container["ports"][0] == {"name": "redis", "containerPort": 6379, "protocol": "TCP"}, "the Service has left the endpoint")
-    check({"name": "KVORUM_LEADER_PORT", "value": "6379"} in container["env"], "the endpoint is closed")
+    check({"name": "KVORUM_ENDPOINT_PORT", "value": "6379"} in container["env"], "the endpoint is closed")
     manifest = render(release, serviceMonitor={"enabled": True, "apiVersion": "azmonitoring.coreos.com/v1"})
     contains(manifest, 'apiVersion: "azmonitoring.coreos.com/v1"', "fieldPath: spec.nodeName")
 
@@ -65,6 +63,8 @@ def invalid_values_are_rejected(release: Release) -> None:
         ({"podUser": {"runAsUser": 0}}, "runAsUser"),
         ({"extraEnv": {"A": "b"}}, "extraEnv"),
         ({"extraEnv": [{"name": "KVORUM_SEEDS"}]}, "already sets KVORUM_SEEDS"),
+        ({"settings": {"leader_port": 6379}}, "rename it to endpoint-port"),
+        ({"settings": {"raft-threads": 2}}, "no longer exists"),
         ({"backup": {"to": "gs://bucket"}}, "s3://"),
         ({"backup": {"to": "/data/backups"}}, "not on a shared volume"),
         ({"backup": {"standby": True}}, "requires backup.restoreFrom"),
@@ -99,43 +99,27 @@ def numbers_keep_their_digits(release: Release) -> None:
     equal(release.password(), "12345678")
 
 
-def upgrades_keep_password_and_claims(release: Release) -> None:
-    def state() -> object:
-        spec = release.get("statefulset", "kvorum")["spec"]
-        return release.get("secret", "kvorum")["data"], spec["volumeClaimTemplates"], spec["replicas"], released_fields(spec["template"]["spec"])
-
-    values = {
-        "password": 12345678, "replicaCount": 5, "auth": {"password": "ignored"}, "service": {"port": "6380"},
-        "persistence": {"storageClassName": "fast", "size": 8589934592}, "tolerations": {}, "nodeSelector": [], "affinity": None,
-    }
-    release.upgrade(chart=RELEASED_CHART, **values)
+def a_password_in_exponent_notation_is_never_replaced_silently(release: Release) -> None:
+    release.upgrade(password="1.2345678e+07")
+    error = refusal(lambda: release.upgrade(password=12345678)).split("exit code")[1]
+    contains(error, "copy it from the Secret")
+    check("2345678" not in error, "the error reveals the password")
     equal(release.password(), "1.2345678e+07")
-    installed = state()
-    for upgrade in [partial(release.upgrade, "--reuse-values"), partial(release.upgrade, **values)]:
-        notes = upgrade()
-        contains(notes, "installed password is kept", '"replicaCount"', '"auth.password"', '"persistence.storageClassName"')
-        check("2345678" not in notes, "the notes reveal the password")
-        equal(state(), installed)
-    release.upgrade("--reuse-values", password="12345678")
-    equal(release.password(), "12345678")
 
 
-def an_installation_of_0_3_upgrades_unchanged(release: Release) -> None:
-    upgrade_unchanged(release, "9df63f1")
+def the_values_of_0_3_cannot_be_reused(release: Release) -> None:
+    release.upgrade(chart=ROOT / "tests/released/9df63f1-chart.tar.gz")
+    contains(refusal(lambda: release.upgrade("--reuse-values")), "terminationGracePeriodSeconds")
 
 
 def an_installation_of_0_4_upgrades_unchanged(release: Release) -> None:
-    upgrade_unchanged(release, "ffd3d35")
-
-
-def upgrade_unchanged(release: Release, commit: str) -> None:
     def state() -> object:
         spec = release.get("statefulset", "kvorum")["spec"]
         service = release.get("service", "kvorum")["spec"]
         return release.get("secret", "kvorum")["data"], spec["volumeClaimTemplates"], released_fields(spec["template"]["spec"]), service
 
     values = {"servers": 5, "cluster": {"mode": "cluster"}, "extraEnv": [{"name": "A", "value": "b"}]}
-    release.upgrade(chart=ROOT / f"tests/released/{commit}-chart.tar.gz", **values)
+    release.upgrade(chart=ROOT / "tests/released/ffd3d35-chart.tar.gz", **values)
     installed = state()
     # The first upgrade also passes every default value of the released chart.
     for upgrade in [partial(release.upgrade, "--reuse-values"), partial(release.upgrade, **values)]:
@@ -144,7 +128,7 @@ def upgrade_unchanged(release: Release, commit: str) -> None:
 
 
 def a_null_password_is_reported(release: Release) -> None:
-    release.upgrade(chart=RELEASED_CHART, password=None)
+    release.upgrade(password="<nil>")
     contains(release.upgrade(password=None), "guessable")
     equal(release.password(), "<nil>")
     check("guessable" not in render(release, password=None), "a new installation gets the fixed password")
@@ -222,8 +206,8 @@ def main() -> None:
             doubtful_values_get_warnings,
             changes_of_the_cluster_values_are_noticed,
             numbers_keep_their_digits,
-            upgrades_keep_password_and_claims,
-            an_installation_of_0_3_upgrades_unchanged,
+            a_password_in_exponent_notation_is_never_replaced_silently,
+            the_values_of_0_3_cannot_be_reused,
             an_installation_of_0_4_upgrades_unchanged,
             a_null_password_is_reported,
             only_a_new_password_restarts_pods,

@@ -397,7 +397,7 @@ async fn the_schedule_keeps_its_number_survives_a_failover_and_shows_its_state()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_works_before_an_upgrade_is_finished() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 1)?, Shape::default()).await?;
+    let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 4)?, Shape::default()).await?;
     cluster.client().call(&["SET", "kept", "1"]).await.expect_ok();
     cluster.client().call_on("kept", &["FUNCTION", "LOAD", &library(42)]).await.expect_ok();
     cluster.stop(3).await?;
@@ -406,7 +406,7 @@ async fn a_backup_works_before_an_upgrade_is_finished() -> Result<()> {
     cluster.caught_up().await?;
     let place = dir.path().join("backups");
     succeed(&mut backup(&cluster, 3, &place))?;
-    assert_eq!(cluster.status()?["level"], 1);
+    assert_eq!(cluster.status()?["level"], 4);
     let mut restored = prepare(Shape::standalone(1, "quorum-fsync"))?;
     succeed(&mut restore(&place, &restored, &[1], "--mode standalone"))?;
     for _ in 0..2 {

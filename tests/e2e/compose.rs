@@ -1,5 +1,5 @@
 //! `deploy/docker/docker-compose.yml` as a user starts it. Clients outside the containers must be served, and a partition must pass the same
-//! trial as in the other tests. Also standalone mode with a password, and the volumes of the released file.
+//! trial as in the other tests. Also standalone mode with a password, and a full stop with the data of 0.3.
 //! Then five servers with the file of `tests/chaos`, and a short test with random faults. Needs a container
 //! engine, compose, and root for the faults.
 
@@ -177,17 +177,31 @@ fn one_variable_publishes_the_endpoints_in_cluster_mode() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_released_file_works_and_its_volumes_continue() -> Result<()> {
-    let mut compose = Compose::released(&image::static_program()?)?;
+async fn the_data_of_0_3_is_served_after_a_full_stop() -> Result<()> {
+    let compose = Compose::up(&image::static_program()?, &[])?;
     let map = compose.map().clone();
-    map.ready().await?;
-    let written = map.client().call(&["SET", "kept", "from the released file"]).await.expect_ok();
-    ensure!(written.error().is_none(), "{written}");
+    compose.compose(&["stop"])?;
+    for number in map.numbers() {
+        compose.wipe(number)?;
+        let volume = compose.volume(number)?;
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(binary::workspace().join("tests/released/9df63f1.tar.gz")).arg("-C").arg(&volume);
+        tar.args([
+            "--strip-components=2",
+            "--exclude=kvorum.toml",
+            &format!("cluster-killed/server-{number}"),
+        ]);
+        succeed(&mut tar)?;
+        succeed(Command::new("chown").args(["--recursive", "10001:10001"]).arg(&volume))?;
+    }
+    compose.compose(&["down"])?;
 
-    compose.up_again()?;
+    compose.up_and_wait()?;
     healthy(&compose).await?;
-    let read = map.client().call(&["GET", "kept"]).await.expect_ok();
-    ensure!(read.text().as_deref() == Some("from the released file"), "{read}");
+    for key in ["snapshot0:s1", "tail0:s1"] {
+        let read = map.client().call(&["GET", key]).await.expect_ok();
+        ensure!(read.text().as_deref() == Some("value 1"), "{key}: {read}");
+    }
     wait::until("the servers require the secret", async || {
         kvorum(&compose, 1, &["cluster", "secure"]).map(drop)
     })

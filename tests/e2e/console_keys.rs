@@ -226,11 +226,3 @@ async fn invalid_requests_name_the_cause() -> Result<()> {
     }
     api.expect("value?key=missing", 404, "does not exist").await.map(drop)
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unfinished_upgrade_is_named() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let cluster =
-        Cluster::start_program(&binary::at_level(dir.path(), 2)?, Shape::standalone(1, "none")).await?;
-    Api::new(&cluster, 1).expect("keys", 503, "upgrade --finish").await.map(drop)
-}

@@ -10,6 +10,7 @@ use kvorum_testkit::cluster::{REMOTE_SETTINGS, succeed, tls};
 use kvorum_testkit::os::binary;
 use kvorum_testkit::{Cluster, Connection, Network, Proxy, Shape, wait};
 
+use super::released;
 use super::upgrade::restart_with_this_version;
 
 const PASSWORD: &str = "a-long-password";
@@ -240,19 +241,11 @@ async fn a_client_that_ignores_a_rejected_select_reaches_no_data() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgraded_cluster_becomes_like_a_new_one() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let shape = Shape { servers: 1, ..Shape::default() }.with_leader_endpoints();
-    let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 3)?, shape).await?;
-    cluster.stop(1).await?;
-    cluster.set_program(1, &binary::at_level(dir.path(), 4)?);
-    cluster.spawn(1)?;
-    cluster.ready().await?;
-    admin(&cluster, "upgrade --finish")?;
-    restart_with_this_version(&mut cluster, 1).await?;
+    let cluster = released::cluster_with_one_database().await?;
     let mut client = cluster.connect_endpoint(1).await?;
     expect(&mut client, "MSET a 1 b 2; RENAME a b", "CROSSSLOT").await?;
     expect(&mut client, "CONFIG GET adaptive-failover-hold", "no").await?;
-    expect(&mut client, "CLIENT SETNAME cache; SELECT 1", "enable-databases").await?;
+    expect(&mut client, "CLIENT SETNAME cache; SELECT 1", "upgrade --finish").await?;
 
     assert_fails(admin(&cluster, "upgrade --finish"), "name=cache");
     assert_eq!(cluster.status()?["level"], 4);

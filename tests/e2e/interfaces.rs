@@ -1,4 +1,4 @@
-//! Nothing disappears that a release offered: subcommands, flags, settings, routes, JSON fields, metrics, INFO fields and commands.
+//! Nothing disappears that the previous release offered, unless the changelog says so: subcommands, flags, settings, routes, JSON fields, metrics, INFO fields and commands.
 //!
 //! `tests/released/<commit>.interfaces.txt` lists them. `KVORUM_BIN=program KVORUM_RECORD=commit` writes the list of a release.
 
@@ -31,8 +31,9 @@ const ROUTES: [&str; 17] = [
     "/metrics",
     "/readyz",
 ];
-/// What the changelog lists as removed.
-const REMOVED: [&str; 2] = ["command data kvorum|slow-ordering", "command proxy kvorum|slow-ordering"];
+/// Parts of the lines that the changelog lists as removed.
+const REMOVED: [&str; 5] =
+    ["kvorum|slow-ordering", "cluster enable-databases", "restore --level", "client-threads", "raft-threads"];
 /// The name under which Prometheus asks in Kubernetes.
 const FOREIGN_HOST: &str = "kvorum-0.kvorum.default.svc";
 /// Some fields appear only after a few seconds, so a recording collects them for this long.
@@ -170,15 +171,12 @@ impl Found {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_a_release_offered_is_gone() -> Result<()> {
+async fn nothing_that_the_previous_release_offered_is_gone() -> Result<()> {
     let list = |commit: &str| workspace().join(format!("tests/released/{commit}.interfaces.txt"));
     let recorded = std::env::var("KVORUM_RECORD").ok();
-    let mut wanted = BTreeSet::new();
-    let releases = ["ae6f4dd", "b194e70", "0021cce", "9df63f1", "ffd3d35"];
-    for commit in releases.into_iter().filter(|_| recorded.is_none()) {
-        wanted.extend(std::fs::read_to_string(list(commit))?.lines().map(str::to_owned));
-    }
-    wanted.retain(|line| !REMOVED.contains(&line.as_str()));
+    let listed = std::fs::read_to_string(list("ffd3d35"))?;
+    let is_kept = |line: &&str| !REMOVED.iter().any(|removed| line.contains(removed));
+    let wanted: BTreeSet<String> = listed.lines().filter(is_kept).map(str::to_owned).collect();
     let mut found = Found::default();
     found.command_line(&[])?;
     let mut cluster = Cluster::start(Shape::default()).await?;
@@ -198,7 +196,7 @@ async fn nothing_that_a_release_offered_is_gone() -> Result<()> {
         let lines: String = found.0.iter().map(|line| format!("{line}\n")).collect();
         return Ok(std::fs::write(list(&commit), lines)?);
     }
-    ensure!(!wanted.is_empty(), "the lists are empty");
+    ensure!(!wanted.is_empty(), "the list is empty");
     wait::until("every released interface was seen", async || {
         found.cluster(&cluster, &proxy).await?;
         let gone: Vec<&String> = wanted.difference(&found.0).collect();
@@ -209,15 +207,8 @@ async fn nothing_that_a_release_offered_is_gone() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn settings_of_the_first_release_are_accepted_with_a_note() -> Result<()> {
-    let settings = vec!["client-threads = 4".to_owned(), "raft-threads = 2".to_owned()];
-    let cluster = Cluster::start(Shape { settings, ..Shape::standalone(1, "none") }).await?;
-    let log = cluster.log(1);
-    let notes: Vec<&str> = log.lines().filter(|line| line.contains("`threads`")).collect();
-    assert!(
-        matches!(notes[..], [one, two] if one.contains("client-threads") && two.contains("raft-threads")),
-        "{log}"
-    );
+async fn only_the_raft_section_of_info_names_the_leader() -> Result<()> {
+    let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
     let mut client = cluster.connect(1, 0).await?;
     assert_eq!(info_fields(&client.call(&["INFO", "raft"]).await?)["raft_leader"], cluster.addr(1, 0));
     assert!(

@@ -40,7 +40,6 @@ mod interfaces;
 mod jepsen;
 mod large_values;
 mod leader_kill;
-mod leader_port;
 mod leak;
 mod log_archive;
 mod lua;

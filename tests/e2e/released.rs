@@ -20,7 +20,11 @@ use kvorum_testkit::wait;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::upgrade::NEWEST_LEVEL;
+use super::upgrade::{NEWEST_LEVEL, PREVIOUS_LEVEL};
+
+mod old_levels;
+
+pub(super) use old_levels::cluster_with_one_database;
 
 const CLUSTERS: [&str; 3] = ["standalone-stopped", "standalone-killed", "cluster-killed"];
 const ALL: [&str; 3] = ["server-1", "server-2", "server-3"];
@@ -261,6 +265,7 @@ fn each_release_opens_with_all_its_data() -> Result<()> {
             }
             released.start(&released.numbers())?;
             checked += released.check().with_context(|| format!("{release}, {cluster}"))?;
+            assert_eq!(released.status(1)?["level"], PREVIOUS_LEVEL);
         }
         ensure!(checked == replies, "{release}: {checked}");
     }
@@ -343,7 +348,6 @@ fn the_databases_of_a_standalone_backup_are_restored_into_shards() -> Result<()>
         released.replace_servers()?;
         let restore = format!("restore --config server-1/kvorum.toml --shards 3 --from {source}");
         let restore = Vec::from_iter(restore.split(' '));
-        released.refuses(&[&restore[..], &["--level", "3"]].concat(), "only database 0 below level 4")?;
         released.run(&restore)?;
         released.start(&[1])?;
         released.expected.retain(|(db, ..)| *db > 0);
@@ -436,6 +440,7 @@ fn a_majority_continues_without_a_lost_server() -> Result<()> {
     ensure!(said.contains("Server 2 is marked as down"), "{said}");
     released.refuses(&[&["migrate"], &ALL[..]].concat(), "already converted without server-2")?;
     released.start(&[1, 3])?;
+    released.continue_without_the_absent(1)?;
     released.check()?;
     ensure!(released.client()?.call(0, &["INCR", "new"])? == Reply::Int(1));
     Ok(())

@@ -181,43 +181,39 @@ async fn copies_stay_within_their_limit_while_all_keys_change() -> Result<()> {
 /// At level 3, the leader keeps these commands out of the log, or rewrites them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_results_are_rejected_and_a_full_server_feeds_consumers() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    for program in [binary::at_level(dir.path(), 3)?, binary::kvorum().to_owned()] {
-        let settings = vec!["server-memory = \"128mb\"".to_owned()];
-        let cluster =
-            Cluster::start_program(&program, Shape { settings, ..Shape::standalone(1, "none") }).await?;
-        let mut client = cluster.connect(1, 0).await?;
-        for batch in 0..80 {
-            let members = (0..10_000).map(|n| (batch * 10_000 + n).to_string());
-            client
-                .call(&Vec::from_iter(["SADD".to_owned(), "ids".to_owned()].into_iter().chain(members)))
-                .await?;
-        }
-        let mut call =
-            async |line: &str| client.call_within(wait::TIMEOUT, &Vec::from_iter(line.split(' '))).await;
-        // The scratch space and the result would each fit alone.
-        let reply = call("ZUNIONSTORE union 2 ids none").await?;
+    let settings = vec!["server-memory = \"128mb\"".to_owned()];
+    let cluster = Cluster::start(Shape { settings, ..Shape::standalone(1, "none") }).await?;
+    let mut client = cluster.connect(1, 0).await?;
+    for batch in 0..80 {
+        let members = (0..10_000).map(|n| (batch * 10_000 + n).to_string());
+        client
+            .call(&Vec::from_iter(["SADD".to_owned(), "ids".to_owned()].into_iter().chain(members)))
+            .await?;
+    }
+    let mut call =
+        async |line: &str| client.call_within(wait::TIMEOUT, &Vec::from_iter(line.split(' '))).await;
+    // The scratch space and the result would each fit alone.
+    let reply = call("ZUNIONSTORE union 2 ids none").await?;
+    assert!(reply.error().is_some_and(|error| error.starts_with("OOM")), "{reply}");
+
+    call(r#"JSON.SET doc $ {"a":1,"b":2}"#).await?;
+    assert!(call("JSON.CLEAR doc $.a $.b").await?.to_string().contains("wrong number of arguments"));
+    assert_eq!(call("JSON.GET doc $.a").await?, Value::bulk("[1]"));
+
+    call("XGROUP CREATE jobs workers 0 MKSTREAM").await?;
+    for bytes in [50_000, 1_000] {
+        while call(&format!("XADD jobs * f {}", "x".repeat(bytes))).await?.error().is_none() {}
+    }
+    let reply = call("XREADGROUP GROUP workers one COUNT 100 STREAMS jobs >").await?;
+    assert!(reply.items().is_some(), "{reply}");
+    let reply = call("XREADGROUP GROUP workers one NOACK STREAMS jobs >").await?;
+    let entries = reply.items().and_then(|streams| streams[0].items()?[1].items()).context("entries")?;
+    assert!((1..100).contains(&entries.len()), "the reply has {} entries of 50 KB", entries.len());
+
+    let keys = Vec::from_iter((0..30_000).map(|n| n.to_string())).join(" ");
+    for line in [format!("BLPOP {keys} 0.01"), format!("XREAD BLOCK 10 STREAMS {keys} {keys}")] {
+        let reply = call(&line).await?;
         assert!(reply.error().is_some_and(|error| error.starts_with("OOM")), "{reply}");
-
-        call(r#"JSON.SET doc $ {"a":1,"b":2}"#).await?;
-        assert!(call("JSON.CLEAR doc $.a $.b").await?.to_string().contains("wrong number of arguments"));
-        assert_eq!(call("JSON.GET doc $.a").await?, Value::bulk("[1]"));
-
-        call("XGROUP CREATE jobs workers 0 MKSTREAM").await?;
-        for bytes in [50_000, 1_000] {
-            while call(&format!("XADD jobs * f {}", "x".repeat(bytes))).await?.error().is_none() {}
-        }
-        let reply = call("XREADGROUP GROUP workers one COUNT 100 STREAMS jobs >").await?;
-        assert!(reply.items().is_some(), "{reply}");
-        let reply = call("XREADGROUP GROUP workers one NOACK STREAMS jobs >").await?;
-        let entries = reply.items().and_then(|streams| streams[0].items()?[1].items()).context("entries")?;
-        assert!((1..100).contains(&entries.len()), "the reply has {} entries of 50 KB", entries.len());
-
-        let keys = Vec::from_iter((0..30_000).map(|n| n.to_string())).join(" ");
-        for line in [format!("BLPOP {keys} 0.01"), format!("XREAD BLOCK 10 STREAMS {keys} {keys}")] {
-            let reply = call(&line).await?;
-            assert!(reply.error().is_some_and(|error| error.starts_with("OOM")), "{reply}");
-        }
     }
     Ok(())
 }

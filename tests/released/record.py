@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from recorders import archive, directories, link, playground
+from recorders import archive, directories, link, old_levels, playground
 from recorders.release import FIXTURES, Release
 
 ROOT = FIXTURES.parents[1]
@@ -26,7 +26,7 @@ def corpus(release: Release, _: Path) -> None:
 
 def interfaces(release: Release, _: Path) -> None:
     variables = {**os.environ, "KVORUM_BIN": str(release.binary), "KVORUM_RECORD": release.commit}
-    test = ["cargo", "test", "--workspace", "--test", "e2e", "nothing_that_a_release_offered"]
+    test = ["cargo", "test", "--workspace", "--test", "e2e", "nothing_that_the_previous_release_offered"]
     subprocess.run(test, cwd=ROOT, env=variables, check=True)
 
 
@@ -44,6 +44,8 @@ PARTS = {
     "link": link.record,
     "chart": chart,
 }
+# These are recorded only with --only.
+SPECIAL_PARTS = {"old-levels": old_levels.record}
 
 
 def release_of(binary: Path) -> Release:
@@ -58,13 +60,13 @@ def release_of(binary: Path) -> Release:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path, help="the released binary")
-    parser.add_argument("--only", choices=PARTS, nargs="+", default=list(PARTS), help="record only these parts")
+    parser.add_argument("--only", choices=PARTS | SPECIAL_PARTS, nargs="+", default=list(PARTS), help="record only these parts")
     arguments = parser.parse_args()
     release = release_of(arguments.binary.resolve())
     for part in arguments.only:
         print(f"recording the {part} of {release.commit}", flush=True)
         with tempfile.TemporaryDirectory() as directory:
-            PARTS[part](release, Path(directory))
+            (PARTS | SPECIAL_PARTS)[part](release, Path(directory))
 
 
 if __name__ == "__main__":

@@ -115,7 +115,6 @@ class Kvorum:
         shards: int = 0,
         has_tls: bool = False,
         more_flags: tuple[Any, ...] = (),
-        level: int | None = None,
     ) -> None:
         self.dir, self.shards = world.path("kvorum"), max(shards, 1)
         self.bases = [world.hundred_ports() for _ in range(servers)]
@@ -126,8 +125,7 @@ class Kvorum:
         for port in ["--proxy-port", "--sentinel-port"]:
             if port not in more_flags:
                 flags += [port, 0]
-        env = {"KVORUM_FEATURE_LEVEL": str(level)} if level else None
-        self.process = world.kvorum("dev", *flags, *["--tls"] * has_tls, *more_flags, env=env)
+        self.process = world.kvorum("dev", *flags, *["--tls"] * has_tls, *more_flags)
         self.alive = set(range(servers))
         world.stack.callback(self.stop)
         if has_tls:

@@ -298,21 +298,11 @@ async fn clients_do_not_notice_a_move_or_a_failover_of_their_database() -> Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_connections_and_links_learn_that_databases_are_enabled() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let shape = Shape { servers: 1, ..Shape::default() }.with_leader_endpoints();
-    let mut cluster = Cluster::prepare(binary::kvorum(), shape)?;
-    cluster.set_program(1, &binary::at_level(dir.path(), 3)?);
-    cluster.spawn_founders().await?;
-    succeed(&mut cluster.create())?;
-    cluster.ready().await?;
-    cluster.stop(1).await?;
-    cluster.set_program(1, &binary::at_level(dir.path(), 4)?);
-    cluster.spawn(1)?;
-    cluster.ready().await?;
+    let cluster = crate::suite::released::cluster_with_one_database().await?;
     let proxy = Proxy::start(&cluster, &[HOLD]).await?;
     let mut clients = [cluster.connect_endpoint(1).await?, proxy.connect().await?];
     for client in &mut clients {
-        let script = "MSET a 0 b 0 c 0; SELECT 1 => cluster mode until `kvorum cluster enable-databases`
+        let script = "MSET a 0 b 0 c 0; SELECT 1 => cluster mode until `kvorum cluster upgrade --finish`
                       SELECT 0; CONFIG GET databases => \"1\"
                       RENAME a b => CROSSSLOT
                       MULTI; GET a; SELECT 1 => QUEUED";
@@ -321,12 +311,21 @@ async fn open_connections_and_links_learn_that_databases_are_enabled() -> Result
     wait::until("both logs name the remedy", async || {
         [proxy.log(), cluster.log(1)]
             .iter()
-            .all(|log| log.contains("after `kvorum cluster enable-databases`"))
+            .all(|log| log.contains("after `kvorum cluster upgrade --finish`"))
     })
     .await?;
-    operate(&cluster, "upgrade --finish")?;
-    expect(&mut cluster.connect_endpoint(1).await?, "RENAME a b => CROSSSLOT").await?;
-    operate(&cluster, "enable-databases --yes")?;
+    assert!(
+        operate(&cluster, "move-db 1 --to 0")
+            .is_err_and(|error| error.to_string().contains("upgrade --finish"))
+    );
+    wait::until("the clients of the endpoint and of the proxy are named", async || {
+        let refusal =
+            operate(&cluster, "upgrade --finish").err().context("the upgrade is finished")?.to_string();
+        ensure!(refusal.contains("proxy=") && refusal.matches("addr=").count() > 1, "{refusal}");
+        Ok(())
+    })
+    .await?;
+    operate(&cluster, "upgrade --finish --yes")?;
     wait::until("the proxy has the databases", async || connect(&proxy.addr(), 1).await).await?;
     for client in &mut clients {
         let script = "EXEC => discarded because of: SELECT of another database in a transaction

@@ -39,10 +39,7 @@ async fn assert_seconds(cluster: &Cluster, line: &str, expected: i64) -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn absolute_ttls_and_imports_fail_until_the_correction() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let shape = Shape::standalone(1, "quorum-fsync").with_leader_endpoints();
-    let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 3)?, shape).await?;
-    cluster.set_client_program(binary::kvorum());
+    let mut cluster = Cluster::start(Shape::standalone(1, "quorum-fsync").with_leader_endpoints()).await?;
     restart(&mut cluster, 7_200_000).await?;
     assert_eq!(call(&cluster, "SET relative v EX 3000").await?, Value::ok());
     restart(&mut cluster, 0).await?;
@@ -68,17 +65,11 @@ async fn absolute_ttls_and_imports_fail_until_the_correction() -> Result<()> {
     }
     assert_eq!(call(&cluster, &format!("HSETEX other EX 9 FIELDS 1 exat {at}")).await?, Value::Integer(1));
     let correct = "cluster correct-clock --server PEER";
-    for (line, cause) in [(import, "ahead"), (correct, "upgrade")] {
-        let error = operate(&cluster, line).unwrap_err();
-        assert!(format!("{error:#}").contains(cause), "{error:#}");
-    }
+    let error = operate(&cluster, import).unwrap_err();
+    assert!(format!("{error:#}").contains("ahead"), "{error:#}");
     assert_seconds(&cluster, "TTL relative", 3000).await?;
 
-    cluster.set_program(1, binary::kvorum());
-    restart(&mut cluster, 0).await?;
-    for line in ["cluster upgrade --finish --server PEER", correct] {
-        wait::until(line, async || operate(&cluster, line)).await?;
-    }
+    wait::until(correct, async || operate(&cluster, correct)).await?;
     until_reported(&cluster, false).await?;
     call(&cluster, "SAVE").await?;
     restart(&mut cluster, 0).await?;

@@ -221,14 +221,13 @@ async fn grow_under_load(mut cluster: Cluster, proxy: Proxy, mut load: Load) -> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgraded_cluster_grows_to_three_shards_through_leader_kills() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 3)?, shape(3)).await?;
+    let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 4)?, shape(3)).await?;
     cluster.set_client_program(binary::kvorum());
     for server in 1..=3 {
         restart_with_this_version(&mut cluster, server).await?;
     }
     let proxy = start_proxy(&cluster).await?;
     let load = Load::start(&proxy.addr()).await?;
-    assert_has(&refusal(&cluster, "convert --yes"), "kvorum cluster upgrade --finish");
     operate(&cluster, "upgrade --finish")?;
     grow_under_load(cluster, proxy, load).await
 }

@@ -179,50 +179,6 @@ async fn a_database_is_limited_by_the_memory_of_its_shard() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgraded_cluster_names_rejected_clients_and_enables_databases() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let mut cluster = Cluster::start_program(&binary::at_level(dir.path(), 3)?, shape(3)).await?;
-    let at_level_4 = binary::at_level(dir.path(), 4)?;
-    for server in 1..=3 {
-        cluster.stop(server).await?;
-        cluster.set_program(server, &at_level_4);
-        cluster.spawn(server)?;
-        cluster.listens(server).await?;
-        cluster.caught_up().await?;
-    }
-    let proxy = Proxy::start(&cluster, &[]).await?;
-    assert_has(&refusal(&cluster, "enable-databases --yes"), "kvorum cluster upgrade --finish");
-    operate(&cluster, "upgrade --finish")?;
-    assert_has(&refusal(&cluster, "move-db 1 --to 0"), "kvorum cluster enable-databases");
-
-    let mut clients = [proxy.connect().await?, cluster.connect_endpoint(2).await?];
-    for (client, name) in clients.iter_mut().zip(["web", "worker"]) {
-        run(client, &format!("CLIENT SETNAME {name}; SET {name} old")).await?;
-        assert_has(&say(client, "SELECT 1").await?, "SELECT is not allowed");
-    }
-    is_shown(&mut cluster, "kvorum cluster enable-databases").await?;
-    wait::until("both clients are named", async || {
-        let said = operate(&cluster, "enable-databases --dry-run")?;
-        ensure!(said.contains("name=web") && said.contains("name=worker"), "{said}");
-        Ok(())
-    })
-    .await?;
-    assert_has(&refusal(&cluster, "enable-databases"), "add --yes");
-    assert_eq!(cluster.status()?["databases"], json!([]));
-
-    let said = operate(&cluster, "enable-databases --yes")?;
-    ensure!(said.contains("name=worker") && said.ends_with("1 to 15 are enabled\n"), "{said}");
-    assert_has(&operate(&cluster, "enable-databases")?, "already enabled");
-    let [proxied, direct] = &mut clients;
-    run(direct, "SELECT 1; MULTI; SET a 1; SET b 2; EXEC").await?;
-    wait::until("the proxy has the databases", async || run(proxied, "SELECT 1").await.map(drop)).await?;
-    run(proxied, "RENAME a c").await?;
-    assert_keys(proxied, &[(1, 2), (0, 2)]).await?;
-    ensure!(cluster.log(1).contains("enable-databases"), "the request is logged");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_cli_takes_a_database_along_with_its_empty_home_slot() -> Result<()> {
     let cluster = Cluster::start(shape(3)).await?;
     let client = &mut cluster.connect_endpoint(1).await?;

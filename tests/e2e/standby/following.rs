@@ -60,7 +60,7 @@ async fn a_standby_shows_its_lag_and_survives_a_restart_and_a_shard_recovery() -
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_older_standby_stops_at_a_new_level_and_resumes_once_upgraded() -> Result<()> {
     let [archive, programs] = [tempfile::tempdir()?, tempfile::tempdir()?];
-    let older = binary::at_level(programs.path(), 3)?;
+    let older = binary::at_level(programs.path(), 4)?;
     let mut primary = Cluster::start_program(&older, shape(archive.path(), 1)).await?;
     let mut standby = Cluster::prepare(&older, shape(archive.path(), 1))?;
     make_standby(&mut standby, archive.path()).await?;

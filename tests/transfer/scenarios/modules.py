@@ -38,7 +38,7 @@ def values(server: Kvorum, prefix: str = "") -> dict[str, str]:
 
 
 def files(world: World) -> None:
-    """Values survive an export and a backup, and a target without their types names them."""
+    """Values survive an export and a backup."""
     server = Kvorum(world, 1)
     world.importer(NEWEST, server).finish(COUNTS, "Imported 45 keys")
     assert server.ask("JSON.GET", "json:doc", "$.z") == b"[137]" and server.ask("BF.CARD", "bf:fixed") == 71
@@ -55,12 +55,6 @@ def files(world: World) -> None:
     backup = back_up(world, server)
     world.importer(backup, server, "--match", "bf:*", "--prefix", "copy:").finish("Restored 4 keys")
     assert_same(values(server, "copy:bf:"), values(server, "bf:"))
-
-    old = Kvorum(world, 1, level=2)
-    aof = world.file(NEWEST.read_bytes() + rdb.aof("BF.ADD new a"))
-    world.importer(backup, old).finish("Cuckoo filters (require feature level 3): 3", code=1)
-    world.importer(aof, old).finish("t-digests (require feature level 3): 3", "BF.ADD commands (require feature", code=1)
-    world.importer(aof, old, "--skip-unsupported").finish("Imported 1 key and 0 commands")
 
 
 def commands(world: World) -> None:

@@ -11,10 +11,10 @@ from processes import Kvorum, Redis, World, connect, wait
 from scenarios.from_backup import administer, back_up
 
 
-def sharded(world: World, servers: int = 1, level: int | None = None) -> tuple[Kvorum, int]:
+def sharded(world: World, servers: int = 1) -> tuple[Kvorum, int]:
     """Three shards, and the port of a proxy."""
     port = world.port()
-    return Kvorum(world, servers, shards=3, more_flags=("--proxy-port", port), level=level), port
+    return Kvorum(world, servers, shards=3, more_flags=("--proxy-port", port)), port
 
 
 def contents(port: int) -> dict[str, str]:
@@ -75,9 +75,6 @@ def files(world: World) -> None:
         subprocess.run(command, check=True, capture_output=True)
     location = back_up(world, target)
 
-    other, _ = sharded(world, level=3)
-    world.importer(snapshots, other).finish("database 15", "kvorum cluster enable-databases", code=1)
-    assert other.keys() == 0
     other, other_port = sharded(world)
     for origin, *flags in ([snapshots], [location], [f"redis://{proxy}", "--once"]):
         send(connect(other_port, db=9), "SET outdated 1")

@@ -31,25 +31,13 @@ def grown_source(world: World) -> None:
 
 
 def late_unsupported_data(world: World) -> None:
-    """A database or a type that the target lacks appears after validation."""
+    """A database that the target lacks appears after validation."""
     source = Redis(world, "--databases", 64, *hiding("CONFIG", "PSYNC"))
-    target = Kvorum(world, 1, level=2)
+    target = Kvorum(world, 1)
     importer = following(world, source.url, target)
     connect(source.port, db=40).set("late", 1)
     importer.press_enter()
     importer.finish("database 40", '"late"', code=1)
-
-    origin = Kvorum(world, 1)
-    origin.ask("SET", "series", "outdated")
-    send(origin.leaders()[0], "ACL SETUSER mover on >secret ~* &* +@all -config")
-    url = f"redis://mover:secret@{origin.address}"
-    importer = following(world, url, target, "--flush", "--method", "scan")
-    origin.ask("DEL", "series")
-    origin.ask("TS.ADD", "series", 1, 1)
-    importer.press_enter()
-    importer.finish("time series", '"series"', code=1)
-    world.importer(url, target, "--once", "--skip-unsupported").finish(EQUAL)
-    assert target.keys() == 0
 
 
 def export_target(world: World) -> None:

@@ -193,22 +193,3 @@ def large_backup(world: World) -> None:
     for key in ("closed", "raised"):
         send(client, f"TS.ADD {key} 6000 2 ON_DUPLICATE LAST")
         assert server.ask("TS.RANGE", f"{key}:count", 0, 0) == [[0, b"10000"]]
-
-
-def level_2(world: World) -> None:
-    """A cluster at feature level 2 is a source of series, and a target of MIGRATE."""
-    old = Kvorum(world, 1, more_flags=NOTIFYING, level=2)
-    new = Kvorum(world, 1)
-    send(new.leaders()[0], "ACL SETUSER default -ts.range")
-    world.importer(f"redis://{old.address}", new, "--dry-run").finish()
-    add_trimmed(old)
-    world.importer(f"redis://{old.address}", new, "--dry-run").finish("TS.RANGE", code=1)
-    send(new.leaders()[0], "ACL SETUSER default +ts.range")
-    world.importer(f"redis://{old.address}", new, "--once").finish(EQUAL)
-    assert close_trimmed(new) == [5050, 50.5]
-    send(new.leaders()[0], "XADD emptied 1-0 a b", "XADD emptied 2-0 a b", "XDEL emptied 2-0", "XTRIM emptied MINID 2-0")
-    world.importer(back_up(world, new), old, "--flush").finish("feature level 3: 2", code=1)
-    new.ask("MIGRATE", "127.0.0.1", old.leader_port(0), "sum", 0, 60_000, "REPLACE")
-    assert old.ask("TS.GET", "sum") == [0, b"5050"]
-    output = world.importer(DATA / "redis-8.8/unsupported.rdb", old, "--match", "idempotent").finish("Imported 1 key")
-    assert output.count("idempotency state") == 1

@@ -1,11 +1,11 @@
 //! The workloads for pinned databases.
 
+use super::Run;
 use super::client::words;
-use super::{Run, meta};
 use anyhow::{Result, ensure};
 use kvorum_cluster::{Phase, ShardMachine};
+use kvorum_testkit::Proxy;
 use kvorum_testkit::golden::Subject;
-use kvorum_testkit::{Proxy, wait};
 use std::path::Path;
 
 const TARGET: u16 = 1;
@@ -39,12 +39,10 @@ pub(super) async fn converted(run: &mut Run) -> Result<()> {
     write(run, &proxy)
 }
 
-/// A cluster in cluster mode gets its databases after an upgrade from level 3.
-pub(super) async fn enabled(program: &Path, current: &Run) -> Result<Run> {
-    let mut run = meta::start_at_level(program, current, 3).await?;
+/// Uses the pinned databases of a new cluster of the same shape as `current`.
+pub(super) async fn pinned(program: &Path, current: &Run) -> Result<Run> {
+    let mut run = Run::start(program, current.cluster.shape().clone()).await?;
     run.clients.succeed(&["SET b before"])?;
-    meta::finish_upgrade(program, &mut run).await?;
-    wait::blocking("the databases are enabled", || run.operate(&["enable-databases", "--yes"]))?;
     let proxy = Proxy::start(&run.cluster, &[]).await?;
     write(&mut run, &proxy)?;
     // In a pinned database, a script shares its batch with other commands, so the leader decides where it ends.

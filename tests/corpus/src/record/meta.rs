@@ -93,12 +93,12 @@ pub(super) async fn upgrade(program: &Path, current: &Run) -> Result<Run> {
 }
 
 /// Starts a cluster of the same shape as `current`, whose server acts as the version of an earlier level.
-pub(super) async fn start_at_level(program: &Path, current: &Run, level: u16) -> Result<Run> {
+async fn start_at_level(program: &Path, current: &Run, level: u16) -> Result<Run> {
     let earlier = program_at_level(program, current.cluster.dir(), level)?;
     Run::start(&earlier, current.cluster.shape().clone()).await
 }
 
-pub(super) async fn finish_upgrade(program: &Path, run: &mut Run) -> Result<()> {
+async fn finish_upgrade(program: &Path, run: &mut Run) -> Result<()> {
     run.cluster.set_program(1, program);
     run.cluster.set_client_program(program);
     run.restart().await?;

@@ -152,7 +152,7 @@ pub async fn record(program: &Path, workload: Workload, folder: &Path) -> Result
             run.finish(&["conversion", "conversion-target", "conversion-meta"])?
         }
         Workload::Databases => {
-            databases::enabled(program, run).await?.finish(&["databases", "databases-meta"])?
+            databases::pinned(program, run).await?.finish(&["databases", "databases-meta"])?
         }
         Workload::Clock => {
             meta::clock(run).await?;

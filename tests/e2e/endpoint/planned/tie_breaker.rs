@@ -154,10 +154,8 @@ async fn expect_off(cluster: Cluster) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_is_off_without_addresses_and_below_level_4() -> Result<()> {
-    expect_off(standalone(&[]).await?).await?;
-    let dir = tempfile::tempdir()?;
-    expect_off(start(&binary::at_level(dir.path(), 3)?).await?).await
+async fn it_is_off_without_addresses() -> Result<()> {
+    expect_off(standalone(&[]).await?).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

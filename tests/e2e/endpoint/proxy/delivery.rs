@@ -350,18 +350,3 @@ async fn a_gap_is_counted_and_disconnects_by_default() -> Result<()> {
     expect_closed(&mut direct).await?;
     expect_closed(&mut kept).await
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_level_4_a_moved_subscription_counts_as_a_gap() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let program = binary::at_level(dir.path(), 3)?;
-    let mut cluster = Cluster::start_program(&program, Shape::standalone(3, "quorum-fsync")).await?;
-    let proxy = Proxy::start(&cluster, &[HOLD, KEEPS_SUBSCRIBERS]).await?;
-    let mut subscriber = subscribe(proxy.connect().await?, "news").await?;
-    let mut client = proxy.connect().await?;
-    cluster.kill(home_server(&cluster, &mut client).await?)?;
-    await_http(&proxy, "/metrics", 200, "kvorum_message_gaps_total 1").await?;
-    expect(&mut client, "PUBLISH news again => (integer)").await?;
-    ensure!(next(&mut subscriber).await?.contains("again"));
-    Ok(())
-}

@@ -107,26 +107,6 @@ async fn a_burst_of_logins_and_server_commands_takes_turns() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn server_commands_work_while_subscribers_fill_a_server_at_level_3() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let shape = Shape { settings: vec!["maxclients = 30".to_owned()], ..Shape::standalone(1, "none") };
-    let cluster = Cluster::start_program(&binary::at_level(dir.path(), 3)?, shape).await?;
-    let proxy = Proxy::start(&cluster, &["--failover-hold-ms=1000"]).await?;
-    let mut web = proxy.connect().await?;
-    expect(&mut web, "PUBLISH news hello => (integer) 0").await?;
-    let mut leaked = Vec::new();
-    let refusal = loop {
-        match leak(&proxy, "job", 1, "SUBSCRIBE news => subscribe").await {
-            Ok(subscriber) if leaked.len() < 30 => leaked.extend(subscriber),
-            outcome => break outcome.err().context("the server has no limit")?,
-        }
-    };
-    ensure!(refusal.to_string().contains("max number of clients"), "{refusal}");
-    expect(&mut proxy.connect().await?, HANDSHAKE).await?;
-    expect(&mut web, &format!("PUBLISH news hello => (integer) {}", leaked.len())).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_report_has_the_limit_and_the_connections_of_each_port() -> Result<()> {
     let cluster = start(Shape::standalone(1, "none"), &["maxclients = 60"]).await?;
     let proxy = Proxy::start(&cluster, &[HOLD, "--maxclients=160"]).await?;
