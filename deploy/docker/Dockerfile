@@ -16,10 +16,9 @@ ARG PROFILE=dist
 ARG KVORUM_BUILD_COMMIT
 WORKDIR /source
 COPY . .
-# /kvorum is where the compose file of version 0.1 expects the binary. S3 backups and imports need the CA certificates.
+# S3 backups and imports need the CA certificates.
 RUN cargo rustc --locked --package kvorum --bin kvorum --profile "$PROFILE" -- -C target-feature=+crt-static -C strip=debuginfo \
     && install -D target/*/kvorum /image/usr/local/bin/kvorum \
-    && ln -s usr/local/bin/kvorum /image/kvorum \
     && mkdir -p /image/usr/share/doc/kvorum \
     && cargo run --locked --package kvorum-xtask -- notices > /image/usr/share/doc/kvorum/copyright \
     && find /etc -path /etc/ssl/certs/ca-certificates.crt -exec cp --parents {} /image \; \

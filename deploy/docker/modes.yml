@@ -6,7 +6,7 @@ x-server: &server
 
 x-closed: &closed
   <<: *server
-  environment: {KVORUM_LEADER_PORT: "0"}
+  environment: {KVORUM_ENDPOINT_PORT: "0"}
 
 x-open-1: &open-1
   <<: *server

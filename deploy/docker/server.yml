@@ -33,7 +33,7 @@ services:
       KVORUM_CLUSTER_SECRET_FILE: /etc/kvorum/secret
       KVORUM_LAUNCHER: compose
       # The name of `endpoint-port` that older images understand too.
-      KVORUM_LEADER_PORT: "6379"
+      KVORUM_ENDPOINT_PORT: "6379"
       # Variables without a value are passed through from .env or the host environment.
       KVORUM_PUBLISH:
       KVORUM_HTTP_AUTH:

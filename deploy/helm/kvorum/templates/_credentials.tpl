@@ -8,8 +8,9 @@
   {{- if not .Values.existingSecret -}}
     {{- $installed := get $data "password" -}}
     {{- $password := include "kvorum.text" .Values.password | b64enc -}}
-    {{- /* Chart 0.2.0 installed the number 12345678 as 1.2345678e+07, and clients use that. */ -}}
-    {{- if eq $installed (.Values.password | toString | b64enc) }}{{ $password = $installed }}{{ end -}}
+    {{- if and .Values.password (ne $installed $password) (eq $installed (.Values.password | toString | b64enc)) -}}
+      {{- fail "password is a number that was installed in exponent notation; copy it from the Secret into your values, in quotes" -}}
+    {{- end -}}
     {{- $_ := set $data "password" (coalesce $password $installed (randAlphaNum 32 | b64enc)) -}}
     {{- $_ := set $data "cluster-secret" (get $data "cluster-secret" | default (randBytes 32 | sha256sum | b64enc)) -}}
   {{- end -}}

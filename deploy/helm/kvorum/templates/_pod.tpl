@@ -52,7 +52,7 @@ securityContext:
 {{- if .Values.tls.existingSecret }}
 - {name: tls, mountPath: /etc/kvorum/tls, readOnly: true}
 {{- end }}
-{{- if (.Values.backup).existingClaim }}
+{{- if .Values.backup.existingClaim }}
 - {name: backups, mountPath: /backups}
 {{- end }}
 {{- range .Values.extraVolumeMounts | default list }}
@@ -70,7 +70,7 @@ securityContext:
 - name: tls
   secret: {secretName: {{ quote . }}, defaultMode: 0440}
 {{- end }}
-{{- with (.Values.backup).existingClaim }}
+{{- with .Values.backup.existingClaim }}
 - name: backups
   persistentVolumeClaim: {claimName: {{ quote . }}}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- define "kvorum.gracePeriod" -}}
-{{- .Values.terminationGracePeriodSeconds | default 300 | int -}}
+{{- .Values.terminationGracePeriodSeconds | int -}}
 {{- end -}}
 
 {{/*

@@ -33,7 +33,7 @@ spec:
       ports:
         # In cluster mode, the base port redirects clients to the ports of the other shards.
         - {name: redis, containerPort: {{ ternary 7100 6379 (empty (include "kvorum.targetsEndpoint" .)) }}}
-        {{- if and (.Values.endpoint).enabled (not (include "kvorum.targetsEndpoint" .)) }}
+        {{- if and .Values.endpoint.enabled (not (include "kvorum.targetsEndpoint" .)) }}
         - {name: endpoint, containerPort: 6379}
         {{- end }}
         - {name: peer, containerPort: 7198}
@@ -58,7 +58,7 @@ spec:
         failureThreshold: 6
       readinessProbe:
         {{- /* Unready standby pods would block `--wait` and rolling upgrades. */}}
-        {{- $isStandby := (.Values.backup).standby }}
+        {{- $isStandby := .Values.backup.standby }}
         {{- if $needsCertificate }}
         exec: {command: [kvorum, healthcheck, --ready{{ if $isStandby }}, --or-standby{{ end }}]}
         {{- else }}

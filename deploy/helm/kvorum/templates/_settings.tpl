@@ -11,9 +11,8 @@
   "zone" "$(POD_ZONE)"
   "shutdown-quorum-wait" (max 0 (sub (include "kvorum.gracePeriod" .) 30))
 -}}
-{{- if or (include "kvorum.targetsEndpoint" .) (.Values.endpoint).enabled -}}
-  {{- /* The name of `endpoint-port` that older images understand too. */ -}}
-  {{- $_ := set $settings "leader-port" 6379 -}}
+{{- if or (include "kvorum.targetsEndpoint" .) .Values.endpoint.enabled -}}
+  {{- $_ := set $settings "endpoint-port" 6379 -}}
 {{- end -}}
 {{- if eq $cluster.mode "cluster" -}}
   {{- $_ := set $settings "bootstrap-shards" $cluster.shards -}}
@@ -23,23 +22,22 @@
   {{- $_ := set $settings "tls-cert-file" "/etc/kvorum/tls/tls.crt" -}}
   {{- $_ := set $settings "tls-key-file" "/etc/kvorum/tls/tls.key" -}}
 {{- end -}}
-{{- if (.Values.backup).to -}}
+{{- if .Values.backup.to -}}
   {{- range $name, $value := pick .Values.backup "to" "interval" "keep" "log" -}}
-    {{- /* Images of version 0.2 do not know `backup-log`. */ -}}
     {{- if $value }}{{ $_ := set $settings (printf "backup-%s" $name) $value }}{{ end -}}
   {{- end -}}
 {{- end -}}
-{{- with (.Values.backup).restoreFrom -}}
+{{- with .Values.backup.restoreFrom -}}
   {{- $_ := set $settings "restore-from" . -}}
 {{- end -}}
-{{- if (.Values.backup).standby -}}
+{{- if .Values.backup.standby -}}
   {{- $_ := set $settings "standby" true -}}
 {{- end -}}
 {{- range $name, $value := .Values.settings -}}
   {{- $_ := set $settings ($name | lower | replace "_" "-") $value -}}
 {{- end -}}
 - name: POD_NAME
-  {{- if (.Values.recovery).from }}
+  {{- if .Values.recovery.from }}
   value: {{ include "kvorum.name" . }}-{{ int .Values.recovery.into }}
   {{- else }}
   valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -1,8 +1,3 @@
-{{/*
-`helm upgrade --reuse-values` ignores the defaults of a newer chart. So all templates must work without the values
-that chart 0.2.0 lacks: they write `(.Values.backup).to`, and repeat any default.
-*/}}
-
 {{/* A scalar as text. Helm reads numbers as floats, which `toString` would print with an exponent. */}}
 {{- define "kvorum.text" -}}
 {{- if kindIs "string" . }}{{ . }}{{ else if not (kindIs "invalid" .) }}{{ toJson . }}{{ end -}}
@@ -13,7 +8,11 @@ that chart 0.2.0 lacks: they write `(.Values.backup).to`, and repeat any default
 {{- if lt (int .Values.servers) (int .Values.cluster.replicas) -}}
   {{- fail "servers must be at least cluster.replicas" -}}
 {{- end -}}
-{{- $backup := .Values.backup | default dict -}}
+{{- $removed := dict "leader-port" "rename it to endpoint-port" "client-threads" "remove it" "raft-threads" "remove it" -}}
+{{- range $name, $_ := .Values.settings -}}
+  {{- with get $removed ($name | lower | replace "_" "-") }}{{ fail (printf "settings.%s no longer exists; %s" $name .) }}{{ end -}}
+{{- end -}}
+{{- $backup := .Values.backup -}}
 {{- if and $backup.log (not $backup.to) -}}
   {{- fail "backup.log requires backup.to" -}}
 {{- end -}}

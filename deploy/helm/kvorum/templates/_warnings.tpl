@@ -88,8 +88,6 @@ WARNING: password is ignored, because existingSecret is set.
   {{- end -}}
 {{- else if eq $password "<nil>" }}
 WARNING: chart 0.2.0 turned a null password into a fixed, guessable one. Set a new password.
-{{- else if and $configured (ne $configured $password) }}
-WARNING: password is a number, which chart 0.2.0 installed in exponent notation. The installed password is kept; copy it from the Secret into your values, in quotes.
 {{- else if and $configured (not (kindIs "string" .Values.password)) }}
 WARNING: password is not a string, so YAML may have changed it, for example by dropping zeros. Compare it with the Secret, and quote it.
 {{- end -}}
@@ -101,7 +99,7 @@ WARNING: image.tag is a number, and was read as {{ include "kvorum.text" .Values
 WARNING: settings.backup-to is on the data volume, so backups are lost with it. Use backup.to.
 {{- end -}}
 {{- $needsLogin := has (get $settings "http-auth" | toString) (list "true" "yes" "on" "1") -}}
-{{- if and (.Values.serviceMonitor).enabled $needsLogin (not ((.Values.serviceMonitor).endpoint).basicAuth) }}
+{{- if and .Values.serviceMonitor.enabled $needsLogin (not (.Values.serviceMonitor.endpoint).basicAuth) }}
 WARNING: settings.http-auth rejects Prometheus without serviceMonitor.endpoint.basicAuth.
 {{- end -}}
 {{- end -}}

@@ -1,4 +1,4 @@
-{{- if (.Values.recovery).from }}
+{{- if .Values.recovery.from }}
 {{- $name := include "kvorum.name" . }}
 {{- $into := int .Values.recovery.into }}
 {{- if include "kvorum.installed" . | fromJson }}

@@ -1,5 +1,5 @@
 {{- $installed := include "kvorum.installed" . | fromJson }}
-{{- $mode := .Values.scaleDownCheck | default "auto" }}
+{{- $mode := .Values.scaleDownCheck }}
 {{- $shrinks := lt (int .Values.servers) (int ($installed.spec).replicas) }}
 {{- if or (eq $mode "always") (and (eq $mode "auto") $shrinks) }}
 # Stops the upgrade if it would delete the pod of a cluster member. It changes nothing.

@@ -1,4 +1,4 @@
-{{- if (.Values.serviceAccount).create -}}
+{{- if .Values.serviceAccount.create -}}
 # An identity for object storage. Kvorum does not use the Kubernetes API, so it has no role.
 apiVersion: v1
 kind: ServiceAccount

@@ -1,4 +1,4 @@
-{{- if (.Values.serviceMonitor).enabled }}
+{{- if .Values.serviceMonitor.enabled }}
 {{- $name := include "kvorum.name" . }}
 {{- $endpoint := dict "port" "http" "path" "/metrics" "interval" "10s" }}
 {{- if .Values.tls.existingSecret }}
@@ -14,7 +14,7 @@
 }}
 {{- $_ := set $endpoint "relabelings" (concat $relabelings ($endpoint.relabelings | default list)) }}
 # Only the headless Service has the port `http`, so each pod is scraped once, ready or not.
-apiVersion: {{ .Values.serviceMonitor.apiVersion | default "monitoring.coreos.com/v1" | quote }}
+apiVersion: {{ .Values.serviceMonitor.apiVersion | quote }}
 kind: ServiceMonitor
 metadata:
   name: {{ $name }}

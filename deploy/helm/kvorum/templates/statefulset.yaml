@@ -1,5 +1,5 @@
 {{- include "kvorum.validate" . }}
-{{- if not (.Values.recovery).from }}
+{{- if not .Values.recovery.from }}
 {{- include "kvorum.checkRollout" . }}
 {{- /* `helm template` prints no notes, so the warnings are also comments. */}}
 {{- include "kvorum.warnings" . | replace "\n" "\n# " }}
