@@ -30,10 +30,7 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
 
 /// A number with commas between its thousands.
 pub(crate) fn grouped(number: u64) -> String {
-    match number {
-        0..1000 => number.to_string(),
-        _ => format!("{},{:03}", grouped(number / 1000), number % 1000),
-    }
+    indicatif::HumanCount(number).to_string()
 }
 
 /// A size in mebibytes.

@@ -101,12 +101,10 @@ async fn check(config: &Config) -> Result<()> {
 }
 
 async fn probe(config: &Config, path: &str, authority: Option<&Path>) -> Result<()> {
-    /// Most bytes of the answer that are read.
-    const ANSWER_BYTES: u64 = 64 << 10;
     let http = config.http().context("this check requires the HTTP port, but http-port is 0")?;
     let address = SocketAddr::new(reachable(http.ip()), http.port());
     let tcp = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
-    let mut stream = if config.tls == TlsMode::Required {
+    let stream = if config.tls == TlsMode::Required {
         let of_clients =
             Some(Path::new(&config.tls_ca_cert_file)).filter(|file| !file.as_os_str().is_empty());
         // Where clients need a certificate, the server's own is the only one at hand.
@@ -118,13 +116,10 @@ async fn probe(config: &Config, path: &str, authority: Option<&Path>) -> Result<
     } else {
         Stream::plain(tcp)
     };
-    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.take(ANSWER_BYTES).read_to_string(&mut answer).await.with_context(|| format!("reading {path}"))?;
-    let (head, body) =
-        answer.split_once("\r\n\r\n").with_context(|| format!("invalid HTTP response from {address}"))?;
-    ensure!(head.starts_with("HTTP/1.1 200"), "not ready: {}", body.trim().replace('\n', "; "));
+    let response = super::http::get(stream, path, None)
+        .await
+        .with_context(|| format!("reading {path} from {address}"))?;
+    ensure!(response.status().is_success(), "not ready: {}", response.body().trim().replace('\n', "; "));
     Ok(())
 }
 

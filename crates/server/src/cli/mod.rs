@@ -14,6 +14,7 @@ mod debug;
 mod dev;
 mod discovery;
 mod healthcheck;
+mod http;
 mod local;
 mod manual;
 mod migrate;

@@ -5,9 +5,10 @@
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use indicatif::HumanDuration;
 use kvorum_backup::TORN_TRANSACTIONS;
 use kvorum_cluster::{Address, CrossSlot, ShardId};
 use kvorum_config::{Config, Source};
@@ -127,7 +128,9 @@ fn report(found: &Recovery, now_ms: u64) -> String {
             shard.slots.clone(),
             shard.keys.to_string(),
             or_none(last_ms.map(utc)),
-            or_none(last_ms.map(|last_ms| ago(now_ms.saturating_sub(last_ms) / 1000))),
+            or_none(last_ms.map(|last_ms| {
+                HumanDuration(Duration::from_millis(now_ms.saturating_sub(last_ms))).to_string()
+            })),
             or_none(shard.reached.map(|reached| format!("{}.{}", reached.term, reached.index))),
             or_none(shard.from.as_ref().map(|dir| dir.display().to_string())),
         ]
@@ -213,17 +216,6 @@ fn listed(items: impl Iterator<Item = String>) -> String {
         Some(last) if !items.is_empty() => format!("{} and {last}", items.join(", ")),
         last => last.unwrap_or_default(),
     }
-}
-
-/// Formats a duration in its largest suitable unit.
-fn ago(seconds: u64) -> String {
-    let (count, unit) = match seconds {
-        0..120 => (seconds, "second"),
-        120..7200 => (seconds / 60, "minute"),
-        7200..172_800 => (seconds / 3600, "hour"),
-        _ => (seconds / 86_400, "day"),
-    };
-    format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]
@@ -319,11 +311,5 @@ No data directory was given for server 2 ([::1]:7200) and server 3 (c:7300).
         let shards = [shard(0), shard(1)];
         assert_eq!(memory_warning(&shards, 1200), None);
         assert!(memory_warning(&shards, 1199).is_some());
-    }
-
-    #[test]
-    fn ages_are_told_in_one_unit() {
-        let told = [1, 119, 120, 7199, 7200, 172_800].map(ago);
-        assert_eq!(told, ["1 second", "119 seconds", "2 minutes", "119 minutes", "2 hours", "2 days"]);
     }
 }

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use hyper::header::WWW_AUTHENTICATE;
+use hyper::{Response, StatusCode};
 use kvorum_cluster::Address;
 use kvorum_monitoring::Overview;
 use kvorum_resp::client::{Client, ClientError, ClientLimits, ErrorCode};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::probe::{Protocol, probe};
 use super::{ServerAddress, in_time};
 use crate::cli::access::{ClientAccess, is_loopback};
+use crate::cli::http;
 use crate::cli::terminal::sanitized;
-
-const MAX_OVERVIEW_BYTES: u64 = 64 << 20;
 
 const PASSWORD_HINT: &str = "specify the credentials with --pass and --user";
 
@@ -76,31 +76,23 @@ impl ServerPort {
         if self.access.password.is_some() && asks_for_login(&response) {
             response = in_time(self.read_overview(self.access.password.as_deref())).await?;
         }
-        let (head, body) = response.split_once("\r\n\r\n").context("not an HTTP port")?;
-        if !head.starts_with("HTTP/1.1 200") {
+        let status = response.status();
+        if !status.is_success() {
             let reason =
-                [head, body].map(|part| sanitized(part.lines().next().unwrap_or_default())).join(": ");
-            ensure!(!head.starts_with("HTTP/1.1 401"), "{reason}; {PASSWORD_HINT}");
+                format!("HTTP {status}: {}", sanitized(response.body().lines().next().unwrap_or_default()));
+            ensure!(status != StatusCode::UNAUTHORIZED, "{reason}; {PASSWORD_HINT}");
             bail!(reason);
         }
-        serde_json::from_str(body).context("the response is not a Kvorum cluster overview")
+        serde_json::from_str(response.body()).context("the response is not a Kvorum cluster overview")
     }
 
-    async fn read_overview(&self, password: Option<&str>) -> Result<String> {
-        let mut stream = self.access.dial(&self.address.to_string()).await.context("cannot connect")?;
+    async fn read_overview(&self, password: Option<&str>) -> Result<Response<String>> {
+        let stream = self.access.dial(&self.address.to_string()).await.context("cannot connect")?;
         let login = password.map(|password| {
             let pair = format!("{}:{password}", self.access.user.as_deref().unwrap_or_default());
-            format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(pair))
+            format!("Basic {}", BASE64_STANDARD.encode(pair))
         });
-        let request = format!(
-            "GET /console/overview HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{}\r\n",
-            login.unwrap_or_default()
-        );
-        stream.write_all(request.as_bytes()).await?;
-        let mut response = Vec::new();
-        let read = stream.take(MAX_OVERVIEW_BYTES).read_to_end(&mut response).await?;
-        ensure!((read as u64) < MAX_OVERVIEW_BYTES, "the response exceeds {MAX_OVERVIEW_BYTES} bytes");
-        String::from_utf8(response).context("the response is not valid UTF-8")
+        http::get(stream, "/console/overview", login).await
     }
 
     /// How this machine reaches an address that the server announces: its loopback is not ours.
@@ -128,19 +120,22 @@ pub(super) fn address_in(info: &BTreeMap<String, String>, kind: &str) -> Option<
 }
 
 /// Whether this is Kvorum's response to an anonymous request that needs credentials.
-fn asks_for_login(response: &str) -> bool {
-    let Some((head, body)) = response.split_once("\r\n\r\n") else { return false };
-    if head.starts_with("HTTP/1.1 403") {
+fn asks_for_login(response: &Response<String>) -> bool {
+    let challenge = response.headers().get(WWW_AUTHENTICATE);
+    match response.status() {
         // The default user needs no password, but may not run INFO.
-        return body == "permission denied: requires +info\n";
+        StatusCode::FORBIDDEN => response.body() == "permission denied: requires +info\n",
+        StatusCode::UNAUTHORIZED => {
+            challenge.is_some_and(|it| it.as_bytes().starts_with(b"Basic realm=\"Kvorum\""))
+        }
+        _ => false,
     }
-    head.starts_with("HTTP/1.1 401")
-        && head.to_ascii_lowercase().contains("\r\nwww-authenticate: basic realm=\"kvorum\"")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]
     async fn only_kvorum_receives_the_password() {
@@ -162,7 +157,7 @@ mod tests {
                     while !request.ends_with("\r\n\r\n") {
                         request.push(char::from(stream.read_u8().await.unwrap()));
                     }
-                    sender.send(request.contains("Authorization")).unwrap();
+                    sender.send(request.contains("authorization")).unwrap();
                     let reply = format!("HTTP/1.1 {response}");
                     stream.write_all(reply.as_bytes()).await.unwrap();
                 }
