@@ -114,7 +114,7 @@ def file_formats() -> None:
     issue("middle", extension=IS_CA)
     issue("leaf", "rsa:2048", ca="middle")
     parts = [Path(name).read_text() for name in ["ca.crt", "leaf.key", "middle.crt", "leaf.crt"]]
-    for encoding, newline in [("utf-8", "\n"), ("utf-8", "\r"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-16-be", "\n")]:
+    for encoding, newline in [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")]:
         Path("all.pem").write_bytes(b"".join(part.replace("\n", newline).encode(encoding) for part in parts))
         works("all.pem", "all.pem")
         connect("all.pem")

@@ -72,7 +72,7 @@ async fn up_serve_survive_down() -> Result<()> {
     // A second `up` changes nothing.
     let started = |compose: &Compose| compose.inspect("kvorum-1", "{{.State.StartedAt}}");
     let first = started(&compose)?;
-    compose.up_again()?;
+    compose.up_and_wait()?;
     ensure!(started(&compose)? == first, "a second `up` has restarted a server");
 
     cut_off(&mut compose, "compose_partition", |map, n| Fault::split(map, &[n]), &mut random).await?;
@@ -81,7 +81,7 @@ async fn up_serve_survive_down() -> Result<()> {
     let written = map.client().call(&["SET", "kept", "through down and up"]).await.expect_ok();
     ensure!(written.error().is_none(), "{written}");
     compose.compose(&["down"])?;
-    compose.up_again()?;
+    compose.up_and_wait()?;
     map.ready().await?;
     let read = map.client().call(&["GET", "kept"]).await.expect_ok();
     ensure!(read.text().as_deref() == Some("through down and up"), "{read}");

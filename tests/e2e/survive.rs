@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::{Connection, Value, words};
 use kvorum_testkit::cluster::{info_fields, succeed};
-use kvorum_testkit::os::binary;
 use kvorum_testkit::os::process::peak_resident_bytes;
 use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Shape};

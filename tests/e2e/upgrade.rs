@@ -11,8 +11,6 @@ use kvorum_testkit::os::ports::PortBlock;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{Cluster, Connection, Outcome, Shape, Value, Via, client::http, os::binary, wait};
 
-use super::backup;
-
 /// The level of the binary under test, and the version that introduced it.
 pub(super) const NEWEST_LEVEL: u16 = 5;
 pub(super) const PREVIOUS_LEVEL: u16 = NEWEST_LEVEL - 1;

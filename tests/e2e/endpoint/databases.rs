@@ -7,8 +7,6 @@ use kvorum_keyspace::home_slot;
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::slots::key_in;
 use kvorum_testkit::cluster::NO_CROSS_SLOT;
-use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::os::binary;
 use kvorum_testkit::wait;
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 use tokio::net::UnixStream;

@@ -5,7 +5,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::os::binary;
 use kvorum_testkit::{Cluster, Shape, Value, wait};
 
 async fn call(cluster: &Cluster, line: &str) -> Result<Value> {

@@ -8,8 +8,7 @@ use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::http::{self, Exposition};
 use kvorum_testkit::cluster::NO_CROSS_SLOT;
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::os::binary;
-use kvorum_testkit::{Cluster, Connection, Proxy, Shape, wait};
+use kvorum_testkit::{Cluster, Connection, Shape, wait};
 use serde_json::{Value as Json, json};
 
 use super::super::LONG_LEASE;

@@ -222,6 +222,13 @@ fn a_bad_environment_variable_is_named() {
 }
 
 #[test]
+fn a_removed_variable_is_an_error() {
+    let env = |name: &str| (name == "KVORUM_RAFT_THREADS").then(|| "2".to_owned());
+    let error = Config::load(None, &env, Source::default()).unwrap_err().to_string();
+    assert!(error.contains("KVORUM_RAFT_THREADS") && error.contains("remove it"), "{error}");
+}
+
+#[test]
 fn values_that_cannot_work_are_refused_by_name() {
     for (text, start) in [
         ("announce-host = \"\"", "announce-host: "),
@@ -358,10 +365,12 @@ fn each_refusal_names_its_cause() {
         ("k.toml", "requirepass = hunter2", ":1: requirepass: this value needs quotes"),
         ("k.toml", "requirepass = false", "expected a quoted string"),
         ("k.toml", "bind 127.0.0.1", "redis.conf must not end with .toml"),
-        ("k.toml", "```toml\ntimeout = 1", "Markdown"),
-        ("k.toml", "timeout\u{a0}= 1", "no-break space"),
-        ("k.toml", "zone = “a”", "typographic quotes"),
-        ("k.toml", "t\0i\0", "UTF-16"),
+        ("k.toml", "```toml\ntimeout = 1", "k.toml:1: "),
+        ("k.toml", "timeout\u{a0}= 1", "k.toml:1: "),
+        ("k.toml", "zone = “a”", ":1: zone: this value needs quotes"),
+        ("k.toml", "t\0i\0", "k.toml: the file is not valid text"),
+        ("k.toml", "client-threads = 2", "remove it"),
+        ("c", "raft-threads 2", "remove it"),
         ("k.toml", &large, "exceeds 1048576 bytes"),
         ("k.toml", "[server]\ntimeout = 1", "unexpected section"),
         ("k.toml", "[peer-addresses]\ndir = 'x'", "move it above the table header"),

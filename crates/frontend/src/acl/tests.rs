@@ -110,9 +110,10 @@ fn a_file_is_read_as_people_write_it_and_its_errors_quote_no_password() {
     );
     assert_eq!(read("user a allkey").unwrap_err(), ":1: allkey: Syntax error");
     assert_eq!(read("user a on # mine").unwrap_err(), ":1: a comment must be on its own line");
-    assert_eq!(read("# users\ruser a alldbs\ruser b\r"), Ok(2));
+    assert_eq!(read("\u{feff}# users\r\nuser a alldbs\r\nuser b\r\n"), Ok(2));
+    assert!(read("# users\ruser a alldbs\r").unwrap_err().contains("CR line endings"));
     let error = read("user a +get\u{a0}>secret").unwrap_err();
-    assert!(error.contains("word 3 includes a no-break space") && !error.contains("secret"), "{error}");
+    assert!(error.contains("word 3 (hidden") && !error.contains("secret"), "{error}");
     assert!(read("a on").unwrap_err().starts_with(":1: should start with user"));
 }
 

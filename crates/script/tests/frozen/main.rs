@@ -61,45 +61,45 @@ fn digest(generate: fn(&mut Dice) -> Case) -> String {
 
 #[test]
 fn scripts() {
-    assert_eq!(digest(sources::script), "1ff84090099ceba5");
+    assert_eq!(digest(sources::script), "4e535b6f5c5bcee1");
 }
 
 #[test]
 fn loadstring_and_dump() {
-    assert_eq!(digest(sources::chunk), "01aec93cdeee325a");
+    assert_eq!(digest(sources::chunk), "69565e444418bed6");
 }
 
 #[test]
 fn patterns() {
-    assert_eq!(digest(inputs::pattern), "25fff7e79df7e875");
+    assert_eq!(digest(inputs::pattern), "bf61f71eb62ef8e3");
 }
 
 #[test]
 fn string_format() {
-    assert_eq!(digest(inputs::format), "25abc9b3802eeef2");
+    assert_eq!(digest(inputs::format), "d94e0cb604c8f42e");
 }
 
 #[test]
 fn struct_library() {
-    assert_eq!(digest(inputs::structure), "e252a29ee73fcb93");
+    assert_eq!(digest(inputs::structure), "d9fd64f0df28c0b4");
 }
 
 #[test]
 fn cjson() {
-    assert_eq!(digest(inputs::json), "b85e22495ea4db79");
+    assert_eq!(digest(inputs::json), "7b130664abd0600d");
 }
 
 #[test]
 fn cmsgpack() {
-    assert_eq!(digest(inputs::msgpack), "f78d393d37204442");
+    assert_eq!(digest(inputs::msgpack), "471cbdf75d8094b0");
 }
 
 #[test]
 fn tables_with_holes() {
-    assert_eq!(digest(inputs::table), "e124bbd5d4e46bab");
+    assert_eq!(digest(inputs::table), "ebb3cc7f8d7c120e");
 }
 
 #[test]
 fn table_sort() {
-    assert_eq!(digest(inputs::sort), "d836f6243ee1f096");
+    assert_eq!(digest(inputs::sort), "891ebf9d43b85676");
 }

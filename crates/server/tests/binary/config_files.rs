@@ -136,12 +136,25 @@ fn utf16_files_are_decoded() {
 }
 
 #[test]
-fn an_ambiguous_password_is_kept_with_a_warning() {
+fn invalid_text_is_an_error_that_names_the_file() {
+    for (setting, content) in
+        [("requirepass-file", &b"sesame\xe9"[..]), ("aclfile", b"user ann on >sesame\xe9")]
+    {
+        let setup = Setup::new(&format!("{setting} latin\n"));
+        setup.write("latin", content);
+        assert!(setup.check().unwrap_err().contains("latin: the file is not valid text"), "{setting}");
+    }
+    // ACL SAVE writes such names.
+    let setup = Setup::new("aclfile saved\n");
+    setup.write("saved", b"user ren\xe9 on nopass\n");
+    setup.check().unwrap();
+}
+
+#[test]
+fn a_password_with_outer_whitespace_is_kept_with_a_warning() {
     let setup = Setup::new("requirepass-file password\n");
     for (content, warning) in [
-        (&b"sesame\xe9"[..], "not UTF-8"),
-        (b"\"sesame\"\n", "surrounding quotes"),
-        (b"sesame\xc2\xa0", "no-break space"),
+        (&b"sesame\xc2\xa0"[..], "trailing whitespace"),
         (b"# Production\nsesame\n", "other lines are ignored"),
         (b"sesame \r\n", "trailing whitespace"),
     ] {
@@ -154,7 +167,7 @@ fn an_ambiguous_password_is_kept_with_a_warning() {
     setup.write("redis.conf", "");
     let output = setup.command(&["config", "check"]).env("KVORUM_REQUIREPASS", "sesame\n").output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.contains("includes a line break") && !text.contains("sesame"), "{text}");
+    assert!(text.contains("trailing whitespace") && !text.contains("sesame"), "{text}");
 }
 
 #[test]
@@ -174,9 +187,8 @@ fn the_check_names_what_would_surprise_an_operator() {
         ("loadmodule /m/redisbloom.so", "probabilistic types are built in"),
         ("aclfile empty", "defines no users"),
         ("user ann on >sesame", "full access without a password"),
-        ("user default on >sesame\u{a0}~*", "redis.conf:1: word 4: the value includes a no-break space"),
+        ("user default on >sesame\u{a0} ~*", "redis.conf:1: password: the value has leading or trailing"),
         ("requirepass sesame\nuser default on >other", "contradicts requirepass"),
-        ("dir “data”", "dir: the value includes surrounding quotes"),
     ] {
         setup.write("redis.conf", conf);
         assert!(setup.check().unwrap().contains(warning), "{conf}");

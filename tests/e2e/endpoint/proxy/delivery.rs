@@ -3,14 +3,12 @@
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::info_fields;
-use kvorum_testkit::os::binary;
 use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Network, Proxy, Shape, Value};
 
 use super::super::{call, standalone, start};
 use super::{
-    HOLD, KEEPS_SUBSCRIBERS, SERVER_KEEPS_SUBSCRIBERS, await_http, expect, expect_closed, home_server,
-    log_in, next,
+    HOLD, KEEPS_SUBSCRIBERS, SERVER_KEEPS_SUBSCRIBERS, await_http, expect, expect_closed, home_server, log_in,
 };
 
 const NOTIFY: &str = "notify-keyspace-events = 'Ex'";

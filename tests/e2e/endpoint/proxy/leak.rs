@@ -3,8 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
-use kvorum_testkit::os::binary;
-use kvorum_testkit::{Cluster, Connection, Proxy, Shape, wait};
+use kvorum_testkit::{Connection, Proxy, Shape, wait};
 
 use super::super::{call, start};
 use super::{HOLD, expect, log_in, next};
