@@ -56,8 +56,8 @@ impl NewerLevel {
 /// A cluster has this level, which is below the oldest served one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "the cluster is at feature level {0}, and serves no clients until all its servers run {first} or later and have \
-     raised that level",
+    "the cluster is at feature level {0}, at which this version serves no clients; the level can rise once all \
+     servers run {first} or later",
     first = VersionOf(OLDEST_SERVED_LEVEL + 1)
 )]
 pub struct UnservedLevel(pub u16);

@@ -26,8 +26,10 @@ impl Released {
     /// Waits until the status names this obstacle, and checks that clients are turned away.
     fn assert_closed(&self, obstacle: &str) -> Result<()> {
         wait::blocking("the status names the obstacle", || {
-            let problems = self.status(1)?["problems"].to_string();
-            ensure!(problems.contains(obstacle), "{problems}");
+            let status = self.status(1)?;
+            let problems = status["problems"].to_string();
+            ensure!(problems.contains(obstacle) && !problems.contains("Do not stop"), "{problems}");
+            ensure!(status["health"] == "bad", "{problems}");
             Ok(())
         })?;
         for command in [&["GET", "a"][..], &["SET", "a", "1"], &["EVAL", "return 1", "0"], &["PING"]] {
@@ -137,7 +139,8 @@ fn a_migration_is_cancelled_unless_its_slots_have_changed_hands() -> Result<()> 
             released.start(&released.numbers())?;
             ensure!(released.check().with_context(|| format!("{state} at level {level}"))? > 100);
             let log = fs::read_to_string(released.path("log"))?;
-            ensure!(log.contains(&format!("slot migration 1 ended: {end}")), "{log}");
+            let ended = log.lines().find(|line| line.contains("slot migration ended"));
+            ensure!(ended.is_some_and(|line| line.ends_with(&format!("end={end}"))), "{log}");
         }
     }
     Ok(())

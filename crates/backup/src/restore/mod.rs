@@ -118,7 +118,9 @@ impl<'a> Restoration<'a> {
             Restoration { backup, functions, targets, topology, seed, withheld_settings, warnings };
         restoration.check_databases(report)?;
         restoration.check_rules(report, shape.overrides)?;
-        let fits = recounted.map_err(anyhow::Error::from).and_then(|()| restoration.check_max_memory(report));
+        let fits = recounted
+            .map_err(|why| anyhow::anyhow!("{why}, or pass --ignore-memory"))
+            .and_then(|()| restoration.check_max_memory(report));
         match fits.and_then(|()| restoration.check_server_memory(report)) {
             Err(why) if shape.overrides.ignore_memory => {
                 restoration.warnings.push(format!("Keys may be evicted or writes rejected: {why}."))

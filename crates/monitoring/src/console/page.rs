@@ -144,6 +144,7 @@ impl Console {
         let missing = self.node.shortages();
         let shortages = &[
             Vec::from_iter(standby::of_member(&self.node.site_state(), &peer)),
+            Vec::from_iter(crate::health::old_level::problem(view.topology.level, &servers)),
             redundancy::problems(&missing, &servers, &peer),
             redundancy::blocked_leaves(&self.node.blocked_leaves(), &peer),
             Vec::from_iter(crate::health::placement::too_few_shards(&view.topology, &peer)),

@@ -35,6 +35,8 @@ kinds! {
     TwoSitesWritable = "two-sites-writable",
     /// The cluster rejects writes, because it was demoted or its standby was promoted.
     Demoted = "demoted",
+    /// The data is from Kvorum 0.3 or earlier, and its feature level has not risen yet.
+    OldLevel = "old-level",
     /// A shard has no leader.
     ShardLeaderless = "shard-leaderless",
     /// The meta group has no majority.

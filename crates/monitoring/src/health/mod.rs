@@ -15,6 +15,7 @@ pub(crate) mod launcher;
 pub(crate) mod machine;
 mod memory;
 pub(crate) mod metrics;
+pub(crate) mod old_level;
 pub(crate) mod overview;
 pub(crate) mod placement;
 pub(crate) mod problems;

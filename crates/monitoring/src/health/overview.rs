@@ -599,7 +599,7 @@ mod tests {
                 let server = replica.server.0;
                 let status = json!({
                     "shard": 0, "replica": replica.id.0, "server": server, "role": "follower",
-                    "term": 2, "last": 7, "committed": 7, "applied": 7,
+                    "level": 5, "term": 2, "last": 7, "committed": 7, "applied": 7,
                     "failed": stopped.contains(&server).then_some("the machine went down"),
                 });
                 let report =

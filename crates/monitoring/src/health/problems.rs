@@ -137,6 +137,7 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     found.extend(unexplained.map(|(zone, groups)| crowded(zone, groups)));
     found.extend_from_slice(scene.shortages);
     found.extend_from_slice(scene.advice);
+    super::old_level::drop_symptoms(&mut found);
     let has_outage = found.iter().any(|(problem, _)| problem.level == Level::Bad);
     found.extend(super::rejections::problems(scene.servers, has_outage));
     found.sort_by_key(|(problem, _)| problem.level);

@@ -61,8 +61,8 @@ pub(crate) async fn run(admin: &Admin, args: &Args) -> Result<String> {
     }
     if !from.is_served() {
         return Ok(format!(
-            "the cluster serves clients again (feature level {level}); when all servers are up, run this command again \
-             to finish the upgrade\n"
+            "the cluster serves clients again (feature level {level}); to finish the upgrade, run this command again \
+             with all servers up\n"
         ));
     }
     let mut text = String::new();
