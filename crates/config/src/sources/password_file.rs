@@ -24,7 +24,7 @@ impl Config {
         let content = read_start(path).map_err(|error| refuse(error.to_string()))?;
         let content = text::decode(&content).map_err(|error| refuse(error.to_string()))?;
         let mut lines = content.lines();
-        let line = lines.next().unwrap_or_default().as_bytes();
+        let line = lines.next().unwrap_or_default().trim_end_matches('\r').as_bytes();
         if !(1..=PASSWORD_BYTES).contains(&line.len()) {
             return Err(refuse(format!("the first line must be 1 to {PASSWORD_BYTES} bytes long")));
         }

@@ -366,7 +366,7 @@ fn each_refusal_names_its_cause() {
         ("k.toml", "requirepass = false", "expected a quoted string"),
         ("k.toml", "bind 127.0.0.1", "redis.conf must not end with .toml"),
         ("k.toml", "```toml\ntimeout = 1", "k.toml:1: "),
-        ("k.toml", "timeout\u{a0}= 1", "k.toml:1: "),
+        ("k.toml", "timeout\u{a0}= 1", "k.toml:1: invalid TOML"),
         ("k.toml", "zone = “a”", ":1: zone: this value needs quotes"),
         ("k.toml", "t\0i\0", "k.toml: the file is not valid text"),
         ("k.toml", "client-threads = 2", "remove it"),

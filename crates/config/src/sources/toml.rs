@@ -81,8 +81,9 @@ fn text_of(item: &Item, setting: Setting, source: &str) -> Result<String, String
 /// Why a line is no TOML. The value is not quoted, because it may be a password.
 fn cause(line: &str, message: &str) -> String {
     let message = message.replace('\n', "; ");
-    let (key, value) =
-        line.split_once('=').map_or((line.trim(), None), |(key, value)| (key.trim(), Some(value.trim())));
+    let (key, value) = line
+        .split_once('=')
+        .map_or((line.trim(), None), |(key, value)| (key.trim_ascii(), Some(value.trim())));
     match value {
         _ if message.contains("duplicate") => format!("{key}: duplicate setting"),
         _ if key.starts_with([';', '/']) => "a comment begins with # in TOML".to_owned(),

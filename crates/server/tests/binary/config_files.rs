@@ -126,7 +126,7 @@ fn a_new_user_line_keeps_a_password_that_was_set_at_runtime() {
 #[test]
 fn utf16_files_are_decoded() {
     let setup = Setup::new("requirepass-file password\naclfile users\ncluster-secret-file secret\n");
-    setup.write("password", utf16("sésame\r\n"));
+    setup.write("password", utf16("sésame\r"));
     setup.write("users", utf16("# Users\r\nuser ann on >käse\r\n"));
     setup.write("secret", utf16(&format!("{}\r\n", "ab".repeat(32))));
     assert!(!setup.check().unwrap().contains("warning: requirepass"));

@@ -44,6 +44,6 @@ fn read(path: &Path) -> Result<Secret> {
     let mut content = Vec::new();
     File::open(path)?.take(4 * MAX_BYTES as u64).read_to_end(&mut content)?;
     let text = kvorum_tls::text::decode(&content).map_err(std::io::Error::other)?;
-    let line = text.lines().next().filter(|line| (1..=MAX_BYTES).contains(&line.len()));
+    let line = text.split(['\r', '\n']).next().filter(|line| (1..=MAX_BYTES).contains(&line.len()));
     Ok(Secret(line.ok_or(FileError::NoPassword)?.to_owned()))
 }
