@@ -248,8 +248,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_new_fields_need_format_2() {
-        assert!(manifest(b"").encode().contains("\"format\": 1"));
+    fn the_placement_survives_the_encoding() {
         let placed = Manifest { placement: [("db1:7198".to_owned(), vec![0])].into(), ..manifest(b"") };
         assert!(placed.encode().contains("\"format\": 2"));
         assert_eq!(Manifest::decode(placed.encode().as_bytes()).unwrap(), placed);
@@ -259,7 +258,7 @@ pub(crate) mod tests {
     fn a_later_format_or_level_names_the_version() {
         let error = |text: String| format!("{:#}", Manifest::decode(text.as_bytes()).unwrap_err());
         assert!(
-            error(manifest(b"").encode().replace("\"format\": 1", "\"format\": 3"))
+            error(manifest(b"").encode().replace("\"format\": 2", "\"format\": 3"))
                 .contains("requires a version newer than")
         );
         assert!(error(Manifest { level: 103, ..manifest(b"") }.encode()).contains("needs Kvorum 1.3"));

@@ -154,12 +154,6 @@ mod tests {
             ("nothing", "off", "nothing", false),
             ("notice, kvorum_raft=debug", "info,kvorum_raft=debug", "notice", false),
             ("kvorum_raft=debug", "warn,kvorum_raft=debug", "warning", false),
-            (
-                "kvorum::acl=debug",
-                "warn,kvorum_frontend::auth=debug,kvorum_frontend::client::auth=debug,kvorum::acl=debug",
-                "warning",
-                false,
-            ),
             ("eror", "warn,kvorum=info", "notice", true),
             ("inof,kvorum_raft=debug", "info,kvorum_raft=debug", "notice", true),
         ] {

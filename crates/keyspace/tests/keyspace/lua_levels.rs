@@ -1,29 +1,26 @@
-//! Scripts behave as in Redis 8.6 only from level 3 on, also if they were compiled before the upgrade.
+//! Scripts behave as in Redis 8.6 at the served levels, and as they did at level 1 in its logs.
 
 use crate::support::Bare;
 
-/// A script, and a part of its reply at levels 2 and 3.
-const CHANGES: &[(&str, [&str; 2])] = &[
-    ("return redis.REDIS_VERSION", ["7.4.0", "8.6.0"]),
-    ("return redis.call('echo', 19.99)", ["19.989999999999998", "19.99"]),
-    ("return {double = 19.99}", ["19.989999999999998", "19.99"]),
-    ("return redis.pcall('blpop', 'k', 0)", ["not allowed from script", "(nil)"]),
-    ("return type(cjson.decode_array_with_array_mt)", ["nil", "function"]),
-    ("return cjson.encode(setmetatable({}, {__is_cjson_array = true}))", ["{}", "[]"]),
-    ("redis.log(9, '')", ["Invalid debug level", "Invalid log level"]),
-    ("#!lua flags='no-writes'\nreturn 1", ["Invalid engine", "(integer) 1"]),
-    ("#!lua \"a\\r\\nb\"\nreturn 1", ["Invalid engine", "shebang option: a  b"]),
+/// A script, and a part of its reply in which Redis 7 differs.
+const CHANGES: &[(&str, &str)] = &[
+    ("return redis.REDIS_VERSION", "8.6.0"),
+    ("return redis.call('echo', 19.99)", "19.99"),
+    ("return {double = 19.99}", "19.99"),
+    ("return redis.pcall('blpop', 'k', 0)", "(nil)"),
+    ("return type(cjson.decode_array_with_array_mt)", "function"),
+    ("return cjson.encode(setmetatable({}, {__is_cjson_array = true}))", "[]"),
+    ("redis.log(9, '')", "Invalid log level"),
+    ("#!lua flags='no-writes'\nreturn 1", "(integer) 1"),
+    ("#!lua \"a\\r\\nb\"\nreturn 1", "shebang option: a  b"),
 ];
 
 #[test]
-fn scripts_change_with_the_upgrade() {
-    let mut bare = Bare::at_level(2);
-    for (column, level) in [2, 3].into_iter().enumerate() {
-        bare.keyspace.set_level(level);
-        for (script, expected) in CHANGES {
-            let reply = bare.run(&[b"EVAL", script.as_bytes(), b"0"]).render();
-            assert!(reply.contains(expected[column]), "level {level}, {script}: {reply}");
-        }
+fn scripts_behave_as_in_redis_8() {
+    let mut bare = Bare::at_level(4);
+    for (script, expected) in CHANGES {
+        let reply = bare.run(&[b"EVAL", script.as_bytes(), b"0"]).render();
+        assert!(reply.contains(expected), "{script}: {reply}");
     }
 }
 

@@ -39,11 +39,11 @@ async fn a_script_load_of_a_follower_is_paused_and_counted_by_the_leader() -> Re
     let cluster = start(standalone()).await?;
     let mut admin = Client::open(&cluster.leader(0).await?).await?;
     let mut client = Client::open(&cluster.addr(cluster.follower_of(0).await?, 0)).await?;
-    admin.expect("CLIENT PAUSE 600000 WRITE", "OK").await?;
-    client.send("SCRIPT LOAD return(1)").await?;
-    ensure!(client.0.receive_within(Duration::from_millis(200)).await?.is_none(), "it was not held");
-    admin.expect("CLIENT UNPAUSE", "OK").await?;
-    let digest = client.receive().await?;
+    let began = Instant::now();
+    // As in Redis, a pause of writes lets it pass.
+    admin.expect("CLIENT PAUSE 500 ALL", "OK").await?;
+    let digest = client.call("SCRIPT LOAD return(1)").await?;
+    ensure!(began.elapsed() >= Duration::from_millis(500), "it was not held");
     admin.expect(&format!("EVALSHA {} 0", digest.trim_matches('"')), "(integer) 1").await?;
     ensure!(admin.call("INFO commandstats").await?.contains("script|load:calls=1,"));
     Ok(())

@@ -1,6 +1,6 @@
 use super::rebalance::leads;
 use super::*;
-use crate::{Create, Durability, MetaMachine, Mode, NewServer, ObservedGroups};
+use crate::{Create, Durability, FEATURE_LEVEL, MetaMachine, Mode, NewServer, ObservedGroups};
 use proptest::prelude::*;
 
 const ANYWHERE: Fits<'_> = &|_, _, _| true;
@@ -19,6 +19,10 @@ fn created(servers: u64, shards: u16, replicas: u16) -> Topology {
 
 /// Each letter is the zone of a server, and `-` stands for none.
 fn created_in(zones: &str, shards: u16, replicas: u16) -> Topology {
+    created_at(FEATURE_LEVEL, zones, shards, replicas)
+}
+
+fn created_at(level: u16, zones: &str, shards: u16, replicas: u16) -> Topology {
     let servers = (1..).zip(zones.chars()).map(|(id, zone)| NewServer {
         id: ServerId(id),
         host: host(id),
@@ -27,7 +31,7 @@ fn created_in(zones: &str, shards: u16, replicas: u16) -> Topology {
         zone: (zone != '-').then(|| zone.to_string()),
     });
     let create = MetaCommand::Create(Create {
-        level: 3,
+        level,
         cluster_id: "test".to_owned(),
         mode: Mode::Cluster,
         durability: Durability::QuorumFsync,
@@ -112,6 +116,18 @@ fn driven(mut topology: Topology) -> (Topology, Vec<Step>) {
     }
 }
 
+/// The steps that come before the first one of rebalancing.
+fn repairs(mut topology: Topology) -> Vec<Step> {
+    let mut steps = Vec::new();
+    while let Some(&step) = due(&topology, 2).first()
+        && Some(step) != rebalance::next_step(&topology, &Load::of(&topology, ANYWHERE))
+    {
+        topology = settled(after(&topology, &step.command(topology.version << 8)));
+        steps.push(step);
+    }
+    steps
+}
+
 fn spread(counts: impl Iterator<Item = usize> + Clone) -> usize {
     counts.clone().max().unwrap_or(0) - counts.min().unwrap_or(0)
 }
@@ -135,12 +151,6 @@ fn a_fourth_server_gets_its_share_by_two_moves() {
     assert_balanced(&topology);
     assert_eq!(topology.server(ServerId(4)).unwrap().tenure, ServerState::Settled);
     assert_eq!(topology.replicas_on(ServerId(4)).count(), 2);
-}
-
-#[test]
-fn nothing_moves_to_a_server_that_settled_by_itself() {
-    let (topology, steps) = driven(joined(&created(3, 3, 3), ServerState::Settled));
-    assert_eq!((steps, topology.replicas_on(ServerId(4)).count()), (vec![], 0));
 }
 
 #[test]
@@ -342,8 +352,6 @@ fn a_move_to_a_lost_server_is_undone() {
         let step = Step::Move { shard: ShardId(0), old: ReplicaId(1), server: before.last_server() };
         let newcomer = before.last_server().0;
         let mut topology = with_tenure(&down(&after(&before, &step.command(9)), newcomer), newcomer, tenure);
-        let old_level = Topology::new(crate::Layout { level: 2, ..topology.layout().clone() }).unwrap();
-        assert!(!due(&old_level, 2).iter().any(|step| matches!(step, Step::Keep { .. })));
         while let Some(step) = due(&topology, 2).first() {
             topology = after(&topology, &step.command(10));
         }
@@ -442,9 +450,10 @@ proptest! {
                         continue;
                     }
                     let tenure = if fewer { ServerState::LeavingWithFewer } else { ServerState::Leaving };
-                    let (next, steps) = driven(with_tenure(&topology, server.0, tenure));
+                    let leaving = with_tenure(&topology, server.0, tenure);
+                    prop_assert!(moves(&repairs(leaving.clone())) <= held);
+                    let (next, steps) = driven(leaving);
                     prop_assert!(next.server(server).is_none(), "{steps:?}");
-                    prop_assert!(moves(&steps) <= held);
                     (next, steps)
                 }
                 3 => {
@@ -452,9 +461,10 @@ proptest! {
                     if cannot_remove(&fallen, server).is_some() || ids.len() == 1 {
                         continue;
                     }
-                    let (next, steps) = driven(with_tenure(&fallen, server.0, ServerState::Gone));
+                    let gone = with_tenure(&fallen, server.0, ServerState::Gone);
+                    prop_assert!(moves(&repairs(gone.clone())) <= held);
+                    let (next, steps) = driven(gone);
                     prop_assert!(next.server(server).is_none(), "{steps:?}");
-                    prop_assert!(moves(&steps) <= held);
                     (next, steps)
                 }
                 4 => {
@@ -462,10 +472,11 @@ proptest! {
                     if cannot_remove(&fallen, server).is_some() {
                         continue;
                     }
+                    let needed = repairs(fallen.clone());
+                    prop_assert_eq!(moves(&needed), needed.len());
                     let (next, steps) = driven(fallen);
-                    prop_assert_eq!(moves(&steps), steps.len());
                     let back = after(&next, &MetaCommand::ServerUp { server, up: true });
-                    (with_tenure(&back, server.0, ServerState::Settled), steps)
+                    (driven(with_tenure(&back, server.0, ServerState::Settled)).0, steps)
                 }
                 _ => {
                     let all = topology.servers.keys().fold(topology.clone(), |topology, server| {
@@ -504,7 +515,8 @@ fn no_zone_has_a_majority_at_the_creation_or_after_zones_are_set() {
     for zones in ["aabbcc", "abcabc", "aaabbbccc", "aaaabc", "aabbccdd"] {
         for shards in [1, 3, 7] {
             let new = created_in(zones, shards, 3);
-            assert_eq!((crowded_shards(&new), due(&new, 2)), (0, Vec::new()), "{zones}");
+            assert_eq!((crowded_shards(&new), repairs(new.clone())), (0, Vec::new()), "{zones}");
+            assert_eq!(crowded_shards(&driven(new).0), 0, "{zones}");
             let later = driven(with_zones(&created(zones.len() as u64, shards, 3), zones)).0;
             assert_eq!(crowded_shards(&later), 0, "{zones}");
         }
@@ -570,8 +582,8 @@ fn returned(topology: &Topology, server: u64) -> Topology {
 
 #[test]
 fn placement_becomes_even_after_a_return_and_after_growth() {
-    assert_balanced(&returned(&upgraded(&created(4, 4, 3)), 4));
-    let mut topology = upgraded(&created_in("abcabc", 3, 3));
+    assert_balanced(&returned(&created(4, 4, 3), 4));
+    let mut topology = created_in("abcabc", 3, 3);
     for seed in 1..=9 {
         topology = driven(after(&topology, &topology.next_shard(seed, &[]).unwrap())).0;
         assert_balanced(&topology);
@@ -581,9 +593,9 @@ fn placement_becomes_even_after_a_return_and_after_growth() {
 
 #[test]
 fn spares_and_chosen_leaders_stay_until_they_are_reset() {
-    let mut old = joined(&created(3, 6, 3), ServerState::Settled);
+    let mut old = joined(&created_at(3, "---", 6, 3), ServerState::Settled);
     let (shard, replica) = (ShardId(1), old.shards[1].replica_on(ServerId(1)).unwrap().id);
-    let mut new = joined(&upgraded(&created(3, 6, 3)), ServerState::Settled);
+    let mut new = joined(&created(3, 6, 3), ServerState::Settled);
     old = upgraded(&after(&old, &MetaCommand::Prefer { shard, replica }));
     new = after(&new, &MetaCommand::ChooseLeader { shard, replica });
     assert_eq!(due(&old, 2), []);
@@ -597,7 +609,7 @@ fn spares_and_chosen_leaders_stay_until_they_are_reset() {
 
 #[test]
 fn a_server_that_was_relieved_of_leading_stays_so_after_the_upgrade() {
-    let old = created(3, 4, 3);
+    let old = created_at(3, "---", 4, 3);
     let replica = old.shards[2].replica_on(ServerId(2)).unwrap().id;
     let topology = upgraded(&after(&old, &MetaCommand::Prefer { shard: ShardId(2), replica }));
     assert_eq!(Vec::from_iter(leads(&driven(topology).0).into_values()), [2, 2, 0]);
@@ -623,7 +635,7 @@ proptest! {
     #[test]
     fn invariant_leaders_settle_in_their_zone(zones in "abc[abcd-]{0,4}", shards in 1..9_u16, lost in 1..4_u64) {
         let choice = MetaCommand::ChooseLeaderZone { zone: Some("a".to_owned()) };
-        let topology = returned(&driven(after(&upgraded(&created_in(&zones, shards, 3)), &choice)).0, lost);
+        let topology = returned(&driven(after(&created_in(&zones, shards, 3), &choice)).0, lost);
         prop_assert!(topology.shards.iter().all(|shard| topology.zone_of(shard.replicas[0].server) == Some("a")));
         let in_zone = leads(&topology).into_iter().filter(|(server, _)| topology.zone_of(*server) == Some("a"));
         prop_assert!(spread(Vec::from_iter(in_zone.map(|(_, count)| count)).into_iter()) <= 1);

@@ -118,7 +118,9 @@ fn a_change_of_libraries_is_one_round_that_evens_out_the_shards() {
     let load = |n: u8| {
         format!("FUNCTION LOAD #!lua~name=lib\nredis.register_function('f',function()return~{n}~end)")
     };
-    let mut client = ordered();
+    // Only then has each shard of the model its own libraries.
+    let mut client = cluster(CrossSlot::No, 1);
+    client.world().set_level(5);
     client.world().broken = Some((2, Some(Outcome::Unavailable)));
     assert_eq!(client.call(&load(1)), format!("-{CLUSTER_DOWN}"));
     assert_eq!(client.call("FCALL f 1 b"), "-ERR Function not found");

@@ -962,10 +962,10 @@ fn commands_after_multi_wait_for_exec() {
 }
 
 #[test]
-fn a_server_without_a_cluster_reports_the_lowest_version() {
+fn a_server_without_a_cluster_reports_the_same_version() {
     let mut client = Conversation::with(None);
     for request in ["HELLO", "INFO server", "LOLWUT"] {
-        assert!(client.say(request).contains("7.4.0"), "{request}");
+        assert!(client.say(request).contains("8.6.0"), "{request}");
     }
 }
 
