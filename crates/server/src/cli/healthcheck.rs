@@ -17,7 +17,6 @@ use anyhow::{Context, Result, bail, ensure};
 use kvorum_config::{Config, ProxyConfig, ProxyFlags, Source, TlsMode, reachable};
 use kvorum_node::Description;
 use kvorum_tls::{Dialer, Stream};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::access::Admin;
@@ -145,6 +144,7 @@ mod tests {
     use super::*;
     use kvorum_node::ReplicaStatus;
     use std::net::Ipv4Addr;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     fn description(cluster: bool, failed: Option<&str>) -> Description {
