@@ -159,7 +159,9 @@ impl Released {
                 // Level 3 shows this default.
                 flags.retain(|flag| flag != "sanitize-payload");
             }
-            ensure!(reply == *expected, "{command:?} in database {db} gives {reply} instead of {expected}");
+            // A shard takes the level a moment after the cluster, so the first reads may still get the recorded reply.
+            let is_right = reply == *expected || reply == client.at_served_level(*db, command, expected)?;
+            ensure!(is_right, "{command:?} in database {db} gives {reply} instead of {expected}");
         }
         Ok(self.expected.len())
     }
@@ -193,6 +195,25 @@ struct Client {
 }
 
 impl Client {
+    /// From level 3, OBJECT replies as in Redis 8.6: no integer is shared, and a key counts towards an embedded string.
+    fn at_served_level(&mut self, db: i64, command: &[String], recorded: &Value) -> Result<Value> {
+        const EMBEDDED_BYTES: u64 = 41;
+        if let [name, part, key] = command
+            && name == "OBJECT"
+        {
+            if part == "REFCOUNT" && *recorded == i32::MAX {
+                return Ok(1.into());
+            }
+            if *recorded == "embstr" {
+                let bytes = as_json(self.call(db, &["STRLEN", key])?).as_u64().context("no length")?;
+                if bytes + key.chars().count() as u64 > EMBEDDED_BYTES {
+                    return Ok("raw".into());
+                }
+            }
+        }
+        Ok(recorded.clone())
+    }
+
     fn call<A: AsRef<str>>(&mut self, db: i64, command: &[A]) -> Result<Reply> {
         let latin1 = |word: &A| word.as_ref().chars().map(|c| c as u8).collect();
         let command: Vec<Vec<u8>> = command.iter().map(latin1).collect();

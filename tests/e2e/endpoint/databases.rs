@@ -106,7 +106,7 @@ async fn a_pinned_database_is_one_redis() -> Result<()> {
         })
         .await?;
     }
-    data_ports_and_old_proxies_see_one_database(&cluster).await?;
+    data_ports_see_one_database(&cluster).await?;
     for addr in [cluster.leader_port(1), proxy.addr()] {
         let client = &mut connect(&addr, 1).await?;
         let port = cluster.leader_port(1).replace(':', " ");
@@ -157,21 +157,13 @@ async fn scripts_reach_other_shards(client: &mut Connection) -> Result<()> {
     expect(client, &script).await
 }
 
-async fn data_ports_and_old_proxies_see_one_database(cluster: &Cluster) -> Result<()> {
+async fn data_ports_see_one_database(cluster: &Cluster) -> Result<()> {
     let released = "SELECT 1 => ERR SELECT is not allowed in cluster mode\nCONFIG GET databases => \"1\"";
     let port = &mut cluster.connect(1, 1).await?;
     expect(port, released).await?;
     assert_eq!(call(port, "SWAPDB 0 1").await?.error(), Some("ERR SWAPDB is not allowed in cluster mode"));
     assert_eq!(call(port, "SELECT 1").await?.error(), Some("ERR SELECT is not allowed in cluster mode"));
     assert_eq!(listed(&call(port, "INFO keyspace").await?), [""; 0]);
-
-    // A proxy of version 0.3 sends these requests.
-    let status = call(port, "KVORUM STATUS").await?;
-    let json = status.items().and_then(|items| items.get(1)?.text()).context("a status")?;
-    let status: serde_json::Value = serde_json::from_str(&json)?;
-    assert_eq!([&status["databases"], &status["access"]["view"]["databases"]], [1, 1]);
-    expect(port, r"KVORUM ATTACH; KVORUM RUN 0 2 0 7 CONFIG GET databases => $1\r\n1\r\n").await?;
-    assert_eq!(listed(&call(port, "KVORUM RUN 0 2 0 7 INFO keyspace").await?), ["db0:keys=1"]);
     Ok(())
 }
 

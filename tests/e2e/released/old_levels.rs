@@ -87,6 +87,11 @@ pub(in crate::suite) async fn cluster_with_one_database() -> Result<Cluster> {
             .arg(cluster.server_dir(1)),
     )?;
     cluster.spawn(1)?;
+    wait::until("the server has its new address", async || {
+        ensure!(cluster.log(1).contains("changed its address"));
+        Ok(())
+    })
+    .await?;
     cluster.ready().await?;
     let mut client = cluster.connect_endpoint(1).await?;
     wait::until("the level has risen", async || {

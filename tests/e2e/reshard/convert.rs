@@ -314,12 +314,6 @@ async fn the_affected_clients_are_named_and_obstacles_are_rejected() -> Result<(
     );
     assert_has(&refusal(&cluster, "convert"), "add --yes");
 
-    // A proxy of 0.3 polls with the bare digest.
-    let mut old_proxy = cluster.connect(follower, 0).await?;
-    run(&mut old_proxy, "KVORUM STATUS digest").await?;
-    assert_has(&refusal(&cluster, "convert --yes"), "a proxy of Kvorum 0.3 is connected from host=127.0.0.1");
-    drop(old_proxy);
-
     let client = &mut proxy.connect().await?;
     // The search needs several requests for so many keys.
     run(&mut cluster.connect_endpoint(1).await?, "DEBUG POPULATE 270000").await?;

@@ -32,9 +32,9 @@ async fn users_behave_as_on_a_server() -> Result<()> {
         "KVORUM ATTACH => NOAUTH
         AUTH app hunter1 => OK
         KVORUM ATTACH => OK
-        KVORUM RUN 0 2 0 1 CONFIG SET requirepass hunter3 => NOPERM
+        KVORUM FOR 1 127.0.0.1:1 app RUN 0 2 0 1 CONFIG SET requirepass hunter3 => NOPERM
         KVORUM CHECK 0 ACL SETUSER app >hunter3 => NOPERM
-        KVORUM RUN 0 2 0 1 GET app:1 => does not accept",
+        KVORUM FOR 1 127.0.0.1:1 app RUN 0 2 0 1 GET app:1 => does not accept",
     )
     .await?;
 

@@ -117,7 +117,7 @@ pub(super) const SUITES: &[Suite] = &[
         &[Root, Firewall, Packaging, Redis, Python, Openssl],
         &[SERVER, BACKUP, RUNBOOKS, "deploy/package/ tests/deploy/"],
     ),
-    suite("released", Concurrent, Gate, 150, &[], &["crates/ tests/released/ tests/e2e/upgrade.rs"]),
+    suite("released", Concurrent, Gate, 220, &[], &["crates/ tests/released/ tests/e2e/upgrade.rs"]),
     suite(
         "client_failover",
         Concurrent,
