@@ -1,7 +1,7 @@
 //! Metrics of a server below its client ports: the log, the replicas of shards, and the replica of the meta group.
 
 use crate::local::views::Views;
-use crate::peer::publish::Publisher;
+use crate::peer::pubsub::publish::Publisher;
 use crate::shard::registry::Shards;
 use kvorum_raft::metrics::Metrics;
 use kvorum_raft::wal::Wal;

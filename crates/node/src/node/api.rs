@@ -23,7 +23,7 @@ use crate::peer::console::AnswersConsole;
 use crate::peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
 use crate::peer::link::LinkGreeting;
 use crate::peer::presence::PresenceTransport;
-use crate::peer::publish::{EndpointEvent, EventSender, Propagation};
+use crate::peer::pubsub::publish::{EndpointEvent, EventSender, Propagation};
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
 use crate::shard::publication::Publication;

@@ -45,7 +45,7 @@ use crate::peer::forward::Forwarder;
 use crate::peer::handshake::Greetings;
 use crate::peer::liveness::Peers;
 use crate::peer::presence::PresenceTransport;
-use crate::peer::publish::Publisher;
+use crate::peer::pubsub::publish::Publisher;
 use crate::peer::relay::Relays;
 use crate::recovery::ShardRecoveries;
 use crate::shard::clock::WallClocks;
