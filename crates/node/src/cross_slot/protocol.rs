@@ -133,9 +133,7 @@ impl CrossSlotService {
 
     /// Answers another server.
     pub(crate) async fn answer(&self, request: rpc::EpochRequest) -> Result<rpc::EpochReply, ControlError> {
-        if self.local.cluster_id().as_deref() != Some(&*request.cluster_id) {
-            return Err(Rejection::WrongCluster.into());
-        }
+        self.local.check_cluster(&request.cluster_id)?;
         let id = ShardId(request.shard.try_into().map_err(Rejection::malformed)?);
         let shard = self.shards.get(id).filter(Shard::serves).ok_or(Unavailable::NoShardLeader(id))?;
         answer_on(&shard, request).await

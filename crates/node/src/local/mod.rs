@@ -14,6 +14,7 @@ pub(crate) mod set_aside;
 pub(crate) mod time;
 pub(crate) mod views;
 
+use crate::control::Rejection;
 use crate::data_dir::identity::{Identity, IdentityError, Membership};
 use crate::data_dir::topology::TopologyFile;
 use crate::local::config::NodeConfig;
@@ -135,6 +136,14 @@ impl LocalServer {
 
     pub(crate) fn cluster_id(&self) -> Option<String> {
         self.identity().cluster_id
+    }
+
+    /// Rejects a request that is meant for another cluster. Its sender may know this address from an earlier server.
+    pub(crate) fn check_cluster(&self, cluster_id: &str) -> Result<(), Rejection> {
+        if self.cluster_id().as_deref() != Some(cluster_id) {
+            return Err(Rejection::WrongCluster);
+        }
+        Ok(())
     }
 
     /// The active level that the data directory has recorded.

@@ -1,7 +1,7 @@
 //! Announcements: every server repeatedly tells every other one which shards it leads, how much room it has, and the
 //! checksums of its replicas. Announcements and their replies also show that a server is alive.
 
-use crate::control::{ControlError, Indefinite, Rejection};
+use crate::control::{ControlError, Indefinite};
 use crate::data_dir::running::Running;
 use crate::health::budgets::Budgets;
 use crate::health::placement::Placement;
@@ -219,9 +219,7 @@ impl Announcements {
     }
 
     fn answer_announce(&self, request: &rpc::AnnounceRequest) -> Result<rpc::AnnounceReply, ControlError> {
-        if self.local.cluster_id().as_deref() != Some(&*request.cluster_id) {
-            return Err(Rejection::WrongCluster.into());
-        }
+        self.local.check_cluster(&request.cluster_id)?;
         let from = ServerId(request.from_server);
         let left = |topology: &Topology| topology.server(from).is_none() && from <= topology.last_server();
         if self.views.current().is_some_and(|view| left(&view.topology)) {

@@ -148,18 +148,13 @@ impl Moves {
         request: MigrationRequest,
         chunk: Bytes,
     ) -> Result<T, ControlError> {
-        let view = self.view()?;
-        let server = view.topology.server(server).ok_or(Rejection::UnknownServer(server))?;
         let timeout = match request {
             MigrationRequest::Loads { window, .. } => REQUEST_TIMEOUT + window,
             _ => REQUEST_TIMEOUT,
         };
-        let request = request.encode(view.topology.cluster_id.clone(), chunk);
-        let reply = if self.local.identity().server_id == Some(server.id) {
-            self.answer(request).await?
-        } else {
-            self.peers.rpc().call(server.id, &server.peer_addr(), request, timeout).await?
-        };
+        let request = |cluster_id| request.encode(cluster_id, chunk);
+        let reply =
+            self.peers.call_or_answer(server, request, timeout, |request| self.answer(request)).await?;
         serde_json::from_slice(&reply.json).map_err(|error| Indefinite::invalid_response(error).into())
     }
 

@@ -210,8 +210,8 @@ impl Node {
         ));
         let relays = Arc::new(Relays::new(local.config()));
         let backups = BackupContext::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&shards));
-        let archive = ArchiveTransport::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&peers));
-        let console = Arc::new(Console::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&peers)));
+        let archive = ArchiveTransport::new(Arc::clone(&local), Arc::clone(&peers));
+        let console = Arc::new(Console::new(Arc::clone(&local), Arc::clone(&peers)));
         let presence = Arc::new(PresenceTransport {
             local: Arc::clone(&local),
             running: Arc::clone(&running),

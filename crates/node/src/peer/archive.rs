@@ -1,9 +1,8 @@
 //! Carries the requests of the log archiver between servers, and those of operators about standbys, over the peer
 //! port. It does not read them.
 
-use crate::control::{ControlError, Indefinite, Rejection, Unavailable};
+use crate::control::{ControlError, Indefinite, Unavailable};
 use crate::local::LocalServer;
-use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use bytes::Bytes;
 use kvorum_cluster::ServerId;
@@ -27,7 +26,6 @@ pub struct ArchiveCall {
 /// Connects the archivers of a cluster.
 pub struct ArchiveTransport {
     local: Arc<LocalServer>,
-    views: Arc<Views>,
     peers: Arc<Peers>,
     listener: Mutex<Option<mpsc::Sender<ArchiveCall>>>,
     operator_queue: mpsc::Sender<ArchiveCall>,
@@ -35,10 +33,10 @@ pub struct ArchiveTransport {
 }
 
 impl ArchiveTransport {
-    pub(crate) fn new(local: Arc<LocalServer>, views: Arc<Views>, peers: Arc<Peers>) -> ArchiveTransport {
+    pub(crate) fn new(local: Arc<LocalServer>, peers: Arc<Peers>) -> ArchiveTransport {
         let (operator_queue, calls) = mpsc::channel(QUEUED_REQUESTS);
         let operator_calls = Mutex::new(Some(calls));
-        ArchiveTransport { local, views, peers, listener: Mutex::default(), operator_queue, operator_calls }
+        ArchiveTransport { local, peers, listener: Mutex::default(), operator_queue, operator_calls }
     }
 
     /// The requests of [`AdminClient::ask_site`](crate::AdminClient::ask_site), for the first caller. They wait for
@@ -64,15 +62,8 @@ impl ArchiveTransport {
         request: Vec<u8>,
         timeout: Duration,
     ) -> Result<Bytes, ControlError> {
-        let view = self.views.current().ok_or(Rejection::NoCluster)?;
-        let addr = view.topology.server(to).ok_or(Rejection::UnknownServer(to))?.peer_addr();
-        let request =
-            rpc::ArchiveRequest { cluster_id: view.topology.cluster_id.clone(), json: request.into() };
-        let reply = if self.local.identity().server_id == Some(to) {
-            self.answer(request).await?
-        } else {
-            self.peers.rpc().call(to, &addr, request, timeout).await?
-        };
+        let request = |cluster_id| rpc::ArchiveRequest { cluster_id, json: request.into() };
+        let reply = self.peers.call_or_answer(to, request, timeout, |request| self.answer(request)).await?;
         Ok(reply.json)
     }
 
@@ -80,15 +71,15 @@ impl ArchiveTransport {
         &self,
         request: rpc::ArchiveRequest,
     ) -> Result<rpc::ArchiveReply, ControlError> {
-        let listener = match &*request.cluster_id {
-            "" => self.operator_queue.clone(),
-            id if self.local.cluster_id().as_deref() == Some(id) => {
-                self.listener.lock().clone().ok_or(Unavailable::NoArchiver)?
-            }
-            _ => return Err(Rejection::WrongCluster.into()),
+        let is_from_operator = request.cluster_id.is_empty();
+        let listener = if is_from_operator {
+            self.operator_queue.clone()
+        } else {
+            self.local.check_cluster(&request.cluster_id)?;
+            self.listener.lock().clone().ok_or(Unavailable::NoArchiver)?
         };
         let gone = || {
-            if request.cluster_id.is_empty() {
+            if is_from_operator {
                 ControlError::from(Indefinite::ShuttingDown)
             } else {
                 Unavailable::NoArchiver.into()

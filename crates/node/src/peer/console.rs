@@ -1,9 +1,8 @@
 //! Carries the questions and answers of the web console between servers, over the peer port. It does not read them.
 
 use super::client_uses::ClientUse;
-use crate::control::{ControlError, Rejection, Unavailable};
+use crate::control::{ControlError, Unavailable};
 use crate::local::LocalServer;
-use crate::local::views::Views;
 use crate::peer::liveness::Peers;
 use futures::future::BoxFuture;
 use kvorum_cluster::ServerId;
@@ -37,14 +36,13 @@ pub trait AnswersConsole: Send + Sync {
 /// Asks the consoles of the other servers, and answers them.
 pub(crate) struct Console {
     local: Arc<LocalServer>,
-    views: Arc<Views>,
     peers: Arc<Peers>,
     handler: OnceLock<Arc<dyn AnswersConsole>>,
 }
 
 impl Console {
-    pub(crate) fn new(local: Arc<LocalServer>, views: Arc<Views>, peers: Arc<Peers>) -> Console {
-        Console { local, views, peers, handler: OnceLock::default() }
+    pub(crate) fn new(local: Arc<LocalServer>, peers: Arc<Peers>) -> Console {
+        Console { local, peers, handler: OnceLock::default() }
     }
 
     /// Sets what answers the console's questions of other servers. Only the first call has an effect.
@@ -74,19 +72,15 @@ impl Console {
         question: String,
         timeout: Duration,
     ) -> Result<String, ControlError> {
-        let view = self.views.current().ok_or(Rejection::NoCluster)?;
-        let addr = view.topology.server(server).ok_or(Rejection::UnknownServer(server))?.peer_addr();
-        let request = rpc::ConsoleRequest { cluster_id: view.topology.cluster_id.clone(), question };
-        Ok(self.peers.rpc().call(server, &addr, request, timeout).await?.answer)
+        let request = |cluster_id| rpc::ConsoleRequest { cluster_id, question };
+        Ok(self.peers.call_member(server, request, timeout).await?.answer)
     }
 
     pub(crate) fn answer_console_request(
         &self,
         request: &rpc::ConsoleRequest,
     ) -> Result<rpc::ConsoleReply, ControlError> {
-        if self.local.identity().cluster_id.as_deref() != Some(&*request.cluster_id) {
-            return Err(Rejection::WrongCluster.into());
-        }
+        self.local.check_cluster(&request.cluster_id)?;
         let host = self.handler.get().ok_or(Unavailable::NoConsole)?;
         Ok(rpc::ConsoleReply { answer: host.answer(&request.question) })
     }

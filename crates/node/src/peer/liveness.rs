@@ -1,7 +1,8 @@
 //! Collects evidence that other servers and their leaders are alive: announcements, Raft's heartbeats, and the replies
 //! to heartbeats. [`Evidence::evaluate`] decides which servers are alive.
 
-use crate::control::rpc::PeerRpc;
+use crate::control::rpc::{PeerRpc, Rpc};
+use crate::control::{ControlError, Rejection};
 use crate::local::LocalServer;
 use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
@@ -31,6 +32,12 @@ pub(crate) struct Peers {
     pub(crate) exit_poll: super::exit::ExitPoll,
 }
 
+/// The receiver of a request, according to the current topology.
+struct Member {
+    addr: String,
+    cluster_id: String,
+}
+
 impl Peers {
     pub(crate) fn new(local: Arc<LocalServer>, views: Arc<Views>, shards: Arc<Shards>, host: Host) -> Peers {
         Peers {
@@ -46,6 +53,42 @@ impl Peers {
     /// Sends requests to other servers, apart from Raft's messages.
     pub(crate) fn rpc(&self) -> &dyn PeerRpc {
         &*self.local.platform().peer_rpc
+    }
+
+    /// Sends a request to a member of the cluster, over the peer port. `request` builds it from the cluster's ID.
+    pub(crate) async fn call_member<R: Rpc>(
+        &self,
+        to: ServerId,
+        request: impl FnOnce(String) -> R,
+        timeout: Duration,
+    ) -> Result<R::Response, ControlError> {
+        let Member { addr, cluster_id } = self.member(to)?;
+        self.rpc().call(to, &addr, request(cluster_id), timeout).await
+    }
+
+    /// Like [`call_member`](Self::call_member), but a request to this server goes to `answer`, without a timeout.
+    pub(crate) async fn call_or_answer<R: Rpc, F>(
+        &self,
+        to: ServerId,
+        request: impl FnOnce(String) -> R,
+        timeout: Duration,
+        answer: impl FnOnce(R) -> F,
+    ) -> Result<R::Response, ControlError>
+    where
+        F: Future<Output = Result<R::Response, ControlError>>,
+    {
+        let Member { addr, cluster_id } = self.member(to)?;
+        let request = request(cluster_id);
+        if self.local.identity().server_id == Some(to) {
+            return answer(request).await;
+        }
+        self.rpc().call(to, &addr, request, timeout).await
+    }
+
+    fn member(&self, id: ServerId) -> Result<Member, Rejection> {
+        let view = self.views.current().ok_or(Rejection::NoCluster)?;
+        let server = view.topology.server(id).ok_or(Rejection::UnknownServer(id))?;
+        Ok(Member { addr: server.peer_addr(), cluster_id: view.topology.cluster_id.clone() })
     }
 
     /// A server that was not heard for this long counts as absent.

@@ -1,7 +1,7 @@
 //! Carries the requests by which the endpoints of all servers act as one Redis: subscription counts, client
 //! lists and administrative commands. It does not read them.
 
-use crate::control::{ControlError, Rejection, Unavailable};
+use crate::control::{ControlError, Unavailable};
 use crate::data_dir::running::Running;
 use crate::local::LocalServer;
 use crate::local::config::DOWN_AFTER;
@@ -73,19 +73,15 @@ impl PresenceTransport {
         parts: Vec<Bytes>,
         timeout: Duration,
     ) -> Result<Vec<Bytes>, ControlError> {
-        let view = self.view().ok_or(Rejection::NoCluster)?;
-        let addr = view.topology.server(server).ok_or(Rejection::UnknownServer(server))?.peer_addr();
-        let request = rpc::PresenceRequest { cluster_id: view.topology.cluster_id.clone(), parts };
-        Ok(self.peers.rpc().call(server, &addr, request, timeout).await?.parts)
+        let request = |cluster_id| rpc::PresenceRequest { cluster_id, parts };
+        Ok(self.peers.call_member(server, request, timeout).await?.parts)
     }
 
     pub(crate) async fn answer(
         &self,
         request: rpc::PresenceRequest,
     ) -> Result<rpc::PresenceReply, ControlError> {
-        if self.local.cluster_id() != Some(request.cluster_id) {
-            return Err(Rejection::WrongCluster.into());
-        }
+        self.local.check_cluster(&request.cluster_id)?;
         let handler = self.handler.get().ok_or(Unavailable::NoEndpoint)?;
         Ok(rpc::PresenceReply { parts: handler(request.parts).await.ok_or(Unavailable::NoEndpoint)? })
     }

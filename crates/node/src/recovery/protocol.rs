@@ -198,13 +198,9 @@ impl ShardRecoveries {
         call: RecoveryCall,
         data: Bytes,
     ) -> Result<T, ControlError> {
-        let topology = self.topology()?;
-        let addr = topology.server(server).ok_or(Rejection::UnknownServer(server))?.peer_addr();
-        let request = call.encode(topology.cluster_id.clone(), data);
-        let reply = match self.local.identity().server_id == Some(server) {
-            true => self.answer(request).await?,
-            false => self.peers.rpc().call(server, &addr, request, CALL_TIMEOUT).await?,
-        };
+        let request = |cluster_id| call.encode(cluster_id, data);
+        let reply =
+            self.peers.call_or_answer(server, request, CALL_TIMEOUT, |request| self.answer(request)).await?;
         serde_json::from_slice(&reply.json).map_err(|error| Indefinite::invalid_response(error).into())
     }
 
