@@ -3,6 +3,7 @@
 
 use crate::local::LocalServer;
 use crate::local::views::Views;
+use crate::peer::handles::ServerHandles;
 use crate::peer::liveness::Peers;
 use kvorum_cluster::{
     FailoverEvent, FailoverWatch, MasterNames, Picture, SentinelId, ServerId, ShardId, View,
@@ -62,13 +63,8 @@ pub(crate) struct Failovers {
 }
 
 impl Failovers {
-    pub(crate) fn new(
-        host: Host,
-        local: Arc<LocalServer>,
-        views: Arc<Views>,
-        peers: Arc<Peers>,
-        introductions: Arc<Introductions>,
-    ) -> Failovers {
+    pub(crate) fn new(handles: &ServerHandles, host: Host, introductions: Arc<Introductions>) -> Failovers {
+        let ServerHandles { local, views, peers, .. } = handles.clone();
         Failovers { host, local, views, peers, introductions, timeline: Timeline::default() }
     }
 

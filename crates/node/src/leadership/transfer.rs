@@ -8,6 +8,7 @@ use crate::local::LocalServer;
 use crate::local::capacity::Resources;
 use crate::local::views::Views;
 use crate::meta::changes::MetaChanges;
+use crate::peer::handles::ServerHandles;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
@@ -57,14 +58,12 @@ pub(crate) struct LeaderTransfers {
 
 impl LeaderTransfers {
     pub(crate) fn new(
-        local: Arc<LocalServer>,
-        views: Arc<Views>,
-        shards: Arc<Shards>,
+        handles: &ServerHandles,
         resources: Arc<Resources>,
-        peers: Arc<Peers>,
         changes: Arc<MetaChanges>,
         runtime: Handle,
     ) -> LeaderTransfers {
+        let ServerHandles { local, views, shards, peers } = handles.clone();
         LeaderTransfers {
             local,
             views,

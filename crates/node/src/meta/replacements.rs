@@ -6,6 +6,7 @@ use crate::data_dir::running::Running;
 use crate::local::LocalServer;
 use crate::local::views::Views;
 use crate::meta::changes::MetaChanges;
+use crate::peer::handles::ServerHandles;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
 use kvorum_cluster::{ReplicaId, ServerId, ShardId};
@@ -34,12 +35,11 @@ pub(crate) struct Replacements {
 
 impl Replacements {
     pub(crate) fn new(
-        local: Arc<LocalServer>,
+        handles: &ServerHandles,
         running: Arc<Running>,
-        views: Arc<Views>,
-        shards: Arc<Shards>,
         changes: Arc<MetaChanges>,
     ) -> Replacements {
+        let ServerHandles { local, views, shards, .. } = handles.clone();
         Replacements {
             local,
             running,

@@ -3,6 +3,7 @@
 
 use crate::local::LocalServer;
 use crate::meta::TURN;
+use crate::peer::handles::ServerHandles;
 use crate::peer::liveness::Peers;
 use crate::shard::registry::Shards;
 use kvorum_cluster::{ReplicaId, ShardId, Topology};
@@ -21,7 +22,8 @@ pub(crate) struct Serving {
 }
 
 impl Serving {
-    pub(crate) fn new(local: Arc<LocalServer>, shards: Arc<Shards>, peers: Arc<Peers>) -> Serving {
+    pub(crate) fn new(handles: &ServerHandles) -> Serving {
+        let ServerHandles { local, shards, peers, .. } = handles.clone();
         Serving { local, shards, peers, announced: Mutex::default() }
     }
 

@@ -30,6 +30,7 @@ use crate::peer::archive::ArchiveTransport;
 use crate::peer::console::Console;
 use crate::peer::foreign::ForeignClusters;
 use crate::peer::forward::Forwarder;
+use crate::peer::handles::ServerHandles;
 use crate::peer::handshake::Greetings;
 use crate::peer::liveness::Peers;
 use crate::peer::presence::PresenceTransport;
@@ -50,8 +51,8 @@ impl Node {
     pub(super) fn open(config: NodeConfig, platform: Platform) -> Result<Node, StartError> {
         let Opened { identity, running, wal, recovery, rejoin } = set_aside::open(&config, &platform)?;
         if identity.level > config.build.level {
-            let (path, newer) = (config.dir.clone(), NewerLevel(identity.level));
-            return Err(IdentityError::TooNew { path, newer }.into());
+            let newer = NewerLevel(identity.level);
+            return Err(IdentityError::TooNew { path: config.dir.clone(), newer }.into());
         }
         let Platform { transport, environment, threads, .. } = &platform;
         info!(
@@ -127,7 +128,13 @@ impl Node {
         });
         let peers =
             Arc::new(Peers::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&shards), host.clone()));
-        let serving = Arc::new(Serving::new(Arc::clone(&local), Arc::clone(&shards), Arc::clone(&peers)));
+        let handles = ServerHandles {
+            local: Arc::clone(&local),
+            views: Arc::clone(&views),
+            shards: Arc::clone(&shards),
+            peers: Arc::clone(&peers),
+        };
+        let serving = Arc::new(Serving::new(&handles));
         let changes = Arc::new(MetaChanges {
             local: Arc::clone(&local),
             views: Arc::clone(&views),
@@ -139,21 +146,12 @@ impl Node {
             proposing: tokio::sync::RwLock::default(),
         });
         let transfers = Arc::new(LeaderTransfers::new(
-            Arc::clone(&local),
-            Arc::clone(&views),
-            Arc::clone(&shards),
+            &handles,
             Arc::clone(&resources),
-            Arc::clone(&peers),
             Arc::clone(&changes),
             lifecycle.runtime().clone(),
         ));
-        let replacements = Arc::new(Replacements::new(
-            Arc::clone(&local),
-            Arc::clone(&running),
-            Arc::clone(&views),
-            Arc::clone(&shards),
-            Arc::clone(&changes),
-        ));
+        let replacements = Arc::new(Replacements::new(&handles, Arc::clone(&running), Arc::clone(&changes)));
         let divergence = Arc::new(Divergence::new(
             Arc::clone(&lifecycle),
             Arc::clone(&views),
@@ -161,14 +159,8 @@ impl Node {
             Arc::clone(&transfers),
             Arc::clone(&replacements),
         ));
-        let failovers = Arc::new(Failovers::new(
-            host.clone(),
-            Arc::clone(&local),
-            Arc::clone(&views),
-            Arc::clone(&peers),
-            Arc::clone(&introductions),
-        ));
-        let addresses = Arc::new(Addresses::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&peers)));
+        let failovers = Arc::new(Failovers::new(&handles, host.clone(), Arc::clone(&introductions)));
+        let addresses = Arc::new(Addresses::new(&handles));
         let announcements = Arc::new(Announcements {
             local: Arc::clone(&local),
             wal: wal.clone(),
@@ -196,20 +188,10 @@ impl Node {
             Arc::clone(&views),
             Arc::clone(&foreign),
         ));
-        let publisher = Arc::new(Publisher::new(
-            Arc::clone(&local),
-            Arc::clone(&running),
-            Arc::clone(&views),
-            Arc::clone(&peers),
-        ));
-        let forwarder = Arc::new(Forwarder::new(
-            Arc::clone(&local),
-            Arc::clone(&views),
-            Arc::clone(&shards),
-            Arc::clone(&peers),
-        ));
+        let publisher = Arc::new(Publisher::new(&handles, Arc::clone(&running)));
+        let forwarder = Arc::new(Forwarder::new(&handles));
         let relays = Arc::new(Relays::new(local.config()));
-        let backups = BackupContext::new(Arc::clone(&local), Arc::clone(&views), Arc::clone(&shards));
+        let backups = BackupContext::new(&handles);
         let archive = ArchiveTransport::new(Arc::clone(&local), Arc::clone(&peers));
         let console = Arc::new(Console::new(Arc::clone(&local), Arc::clone(&peers)));
         let presence = Arc::new(PresenceTransport {

@@ -10,6 +10,7 @@ use crate::control::rpc::ANY_SERVER;
 use crate::local::LocalServer;
 use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
+use crate::peer::handles::ServerHandles;
 use crate::peer::liveness::Peers;
 use kvorum_cluster::{Address, Feature, FeatureLevel, Location, MetaCommand, Server, ServerId, Topology};
 use kvorum_proto::admin as rpc;
@@ -49,7 +50,8 @@ struct State {
 }
 
 impl Addresses {
-    pub(crate) fn new(local: Arc<LocalServer>, views: Arc<Views>, peers: Arc<Peers>) -> Addresses {
+    pub(crate) fn new(handles: &ServerHandles) -> Addresses {
+        let ServerHandles { local, views, peers, .. } = handles.clone();
         Addresses { local, views, peers, state: Mutex::default(), search_wanted: Notify::new() }
     }
 

@@ -9,6 +9,7 @@ use crate::control::wire::to_u16;
 use crate::control::{ControlError, Rejection};
 use crate::local::LocalServer;
 use crate::local::views::Views;
+use crate::peer::handles::ServerHandles;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
 use crate::shard::batch::Batch;
@@ -40,12 +41,8 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(crate) fn new(
-        local: Arc<LocalServer>,
-        views: Arc<Views>,
-        shards: Arc<Shards>,
-        peers: Arc<Peers>,
-    ) -> Forwarder {
+    pub(crate) fn new(handles: &ServerHandles) -> Forwarder {
+        let ServerHandles { local, views, shards, peers } = handles.clone();
         Forwarder { local, views, shards, peers, handler: OnceLock::default() }
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod console;
 pub(crate) mod exit;
 pub(crate) mod foreign;
 pub(crate) mod forward;
+pub(crate) mod handles;
 pub(crate) mod handshake;
 pub(crate) mod link;
 pub(crate) mod liveness;

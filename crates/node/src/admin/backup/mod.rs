@@ -22,6 +22,7 @@ use super::client::AdminClient;
 use crate::control::Rejection;
 use crate::local::LocalServer;
 use crate::local::views::Views;
+use crate::peer::handles::ServerHandles;
 use crate::shard::copy::{CopyError, ShardCut};
 use crate::shard::registry::Shards;
 use bytes::Bytes;
@@ -168,7 +169,8 @@ pub(crate) fn backup(context: BackupContext, request: rpc::BackupRequest) -> Par
 }
 
 impl BackupContext {
-    pub(crate) fn new(local: Arc<LocalServer>, views: Arc<Views>, shards: Arc<Shards>) -> BackupContext {
+    pub(crate) fn new(handles: &ServerHandles) -> BackupContext {
+        let ServerHandles { local, views, shards, .. } = handles.clone();
         BackupContext {
             local,
             views,

@@ -11,6 +11,7 @@ use crate::local::LocalServer;
 use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
 use crate::memory::pool::{MemoryUse, Reservation};
+use crate::peer::handles::ServerHandles;
 use crate::peer::liveness::Peers;
 use crate::shard::publication::Publication;
 use bytes::Bytes;
@@ -148,12 +149,8 @@ enum Step {
 }
 
 impl Publisher {
-    pub(crate) fn new(
-        local: Arc<LocalServer>,
-        running: Arc<Running>,
-        views: Arc<Views>,
-        peers: Arc<Peers>,
-    ) -> Publisher {
+    pub(crate) fn new(handles: &ServerHandles, running: Arc<Running>) -> Publisher {
+        let ServerHandles { local, views, peers, .. } = handles.clone();
         let memory = local.memory_pool().reservation(MemoryUse::Clients);
         Publisher {
             local,
