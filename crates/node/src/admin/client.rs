@@ -13,8 +13,8 @@ use crate::moves::{
 };
 use crate::recovery::{RecoveryCall, RecoveryPlan, RecoveryRequest, UploadChunk};
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryFutureExt};
 use kvorum_cluster::{ParseAddressError, ReplicaId, ServerId, ShardId};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::admin_client;
@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 /// Most bytes of the first part of a backup. JSON takes up to six for each byte of the users' rules.
 const CUT_BYTES: usize = 16 * kvorum_cluster::USERS_BYTES;
@@ -37,11 +37,13 @@ const CONSOLE_BYTES: usize = 256 << 20;
 const PLAINTEXT_HINT: &str =
     "is this a peer port (base-port + 98)? If the cluster has a secret, pass it with --cluster-secret-file";
 
+type GrpcClient = admin_client::AdminClient<InterceptedService<Channel, Prover>>;
+
 /// A connection to the admin service of one server.
 #[derive(Clone)]
 pub struct AdminClient {
     addr: String,
-    client: admin_client::AdminClient<InterceptedService<Channel, Prover>>,
+    client: GrpcClient,
     prover: Prover,
     has_tls: bool,
 }
@@ -107,14 +109,23 @@ impl AdminClient {
         })
     }
 
-    /// Classifies the status of a failed request.
+    /// Sends the request that `send` makes, and classifies its failure.
+    fn call<'a, T, F>(
+        &'a mut self,
+        send: impl FnOnce(&'a mut GrpcClient) -> F,
+    ) -> BoxFuture<'a, Result<T, AdminError>>
+    where
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'a,
+    {
+        let addr = &self.addr;
+        let reply = send(&mut self.client);
+        Box::pin(async move {
+            reply.await.map(Response::into_inner).map_err(|status| AdminError::of_status(addr, &status))
+        })
+    }
+
     fn error(&self, status: &Status) -> AdminError {
-        let error = match std::error::Error::source(status) {
-            // The server has sent this status.
-            None => ControlError::from(status),
-            Some(cause) => Indefinite::Connection(root_cause(cause)).into(),
-        };
-        AdminError::new(&self.addr, &error)
+        AdminError::of_status(&self.addr, status)
     }
 
     /// Like [`error`](Self::error), with advice for a server whose version lacks the request.
@@ -158,24 +169,20 @@ impl AdminClient {
         &'a mut self,
         create: &'a CreateCluster,
     ) -> BoxFuture<'a, Result<Created, AdminError>> {
-        Box::pin(async move {
-            let servers =
-                create.servers.iter().map(|addr| rpc::NewServer { addr: addr.clone(), ..Default::default() });
-            let request = rpc::CreateRequest {
-                servers: servers.collect(),
-                shards: create.shards.into(),
-                replicas: create.replicas.into(),
-                default_replicas: create.default_replicas,
-                mode: create.mode.to_string(),
-                durability: create.durability.to_string(),
-                databases: create.databases.into(),
-                is_automatic: create.is_automatic,
-            };
-            let reply = self.client.create(request).await;
-            let rpc::CreateReply { cluster_id, late } =
-                reply.map_err(|status| self.error(&status))?.into_inner();
-            Ok(Created { cluster_id, late })
-        })
+        let servers =
+            create.servers.iter().map(|addr| rpc::NewServer { addr: addr.clone(), ..Default::default() });
+        let request = rpc::CreateRequest {
+            servers: servers.collect(),
+            shards: create.shards.into(),
+            replicas: create.replicas.into(),
+            default_replicas: create.default_replicas,
+            mode: create.mode.to_string(),
+            durability: create.durability.to_string(),
+            databases: create.databases.into(),
+            is_automatic: create.is_automatic,
+        };
+        let reply = self.call(|client| client.create(request));
+        reply.map_ok(|rpc::CreateReply { cluster_id, late }| Created { cluster_id, late }).boxed()
     }
 
     /// Asks for the status of the cluster, as the server sees it.
@@ -199,9 +206,8 @@ impl AdminClient {
         request: rpc::StatusRequest,
     ) -> BoxFuture<'_, Result<ClusterStatus, AdminError>> {
         Box::pin(async move {
-            let reply = self.client.status(request).await;
-            let json = reply.map_err(|status| self.error(&status).of_read())?.into_inner().json;
-            self.parse(json.as_bytes()).map_err(AdminError::of_read)
+            let reply = self.call(|client| client.status(request)).await;
+            reply.and_then(|reply| self.parse(reply.json.as_bytes())).map_err(AdminError::of_read)
         })
     }
 
@@ -210,12 +216,8 @@ impl AdminClient {
     /// # Errors
     /// See [`AdminError`].
     pub fn transfer(&mut self, shard: ShardId, to: ReplicaId) -> BoxFuture<'_, Result<(), AdminError>> {
-        Box::pin(async move {
-            let request =
-                rpc::TransferRequest { shard: shard.0.into(), to_replica: to.0, ..Default::default() };
-            let reply = self.client.transfer(request).await;
-            reply.map(|_| ()).map_err(|status| self.error(&status))
-        })
+        let request = rpc::TransferRequest { shard: shard.0.into(), to_replica: to.0, ..Default::default() };
+        self.call(|client| client.transfer(request)).map_ok(drop).boxed()
     }
 
     /// Asks for the failover timeline of the server, with the oldest event first.
@@ -224,9 +226,8 @@ impl AdminClient {
     /// See [`AdminError`].
     pub fn failover_events(&mut self) -> BoxFuture<'_, Result<Vec<TimelineEvent>, AdminError>> {
         Box::pin(async move {
-            let reply = self.client.failover_events(rpc::FailoverEventsRequest {}).await;
-            let json = reply.map_err(|status| self.error(&status).of_read())?.into_inner().json;
-            self.parse(json.as_bytes()).map_err(AdminError::of_read)
+            let reply = self.call(|client| client.failover_events(rpc::FailoverEventsRequest {})).await;
+            reply.and_then(|reply| self.parse(reply.json.as_bytes())).map_err(AdminError::of_read)
         })
     }
 
@@ -257,12 +258,9 @@ impl AdminClient {
         shard: Option<ShardId>,
         by: &'a str,
     ) -> BoxFuture<'a, Result<Vec<ShardId>, AdminError>> {
-        Box::pin(async move {
-            let request =
-                rpc::TrustLogRequest { shard: shard.map(|shard| shard.0.into()), by: by.to_owned() };
-            let reply = self.client.trust_log(request).await.map_err(|status| self.error(&status))?;
-            Ok(reply.into_inner().shards.into_iter().map(|shard| ShardId(shard as u16)).collect())
-        })
+        let request = rpc::TrustLogRequest { shard: shard.map(|shard| shard.0.into()), by: by.to_owned() };
+        let reply = self.call(|client| client.trust_log(request));
+        reply.map_ok(|reply| reply.shards.into_iter().map(|shard| ShardId(shard as u16)).collect()).boxed()
     }
 
     /// Plans the recovery of shards that lost their majority and, unless it is a dry run, commits it.
@@ -315,11 +313,8 @@ impl AdminClient {
         new: &'a str,
         rebalance: bool,
     ) -> BoxFuture<'a, Result<ServerId, AdminError>> {
-        Box::pin(async move {
-            let request = rpc::JoinRequest { addr: new.to_owned(), rebalance };
-            let reply = self.client.join(request).await.map_err(|status| self.error(&status))?;
-            Ok(ServerId(reply.into_inner().server))
-        })
+        let request = rpc::JoinRequest { addr: new.to_owned(), rebalance };
+        self.call(|client| client.join(request)).map_ok(|reply| ServerId(reply.server)).boxed()
     }
 
     /// Lets a server that is up leave the cluster. Its replicas move to other servers, which takes a while. With
@@ -444,11 +439,8 @@ impl AdminClient {
     /// # Errors
     /// See [`AdminError`].
     pub fn ask_site(&mut self, json: Vec<u8>) -> BoxFuture<'_, Result<Bytes, AdminError>> {
-        Box::pin(async move {
-            let request = rpc::ArchiveRequest { cluster_id: String::new(), json: json.into() };
-            let reply = self.client.archive(request).await.map_err(|status| self.error(&status))?;
-            Ok(reply.into_inner().json)
-        })
+        let request = rpc::ArchiveRequest { cluster_id: String::new(), json: json.into() };
+        self.call(|client| client.archive(request)).map_ok(|reply| reply.json).boxed()
     }
 
     /// Begins an attempt at a backup of the cluster. A `replayable` one has the whole state of each shard.
@@ -486,10 +478,8 @@ impl AdminClient {
     /// # Errors
     /// See [`AdminError`].
     pub fn correct_clock(&mut self) -> BoxFuture<'_, Result<u64, AdminError>> {
-        Box::pin(async move {
-            let reply = self.client.correct_clock(rpc::CorrectClockRequest {}).await;
-            reply.map(|reply| reply.into_inner().corrected_ms).map_err(|status| self.error(&status))
-        })
+        let request = rpc::CorrectClockRequest {};
+        self.call(|client| client.correct_clock(request)).map_ok(|reply| reply.corrected_ms).boxed()
     }
 
     /// Makes all servers require TLS on their peer ports.
@@ -501,21 +491,16 @@ impl AdminClient {
     }
 
     pub(super) async fn secure_step(&mut self, step: rpc::secure_request::Step) -> Result<(), AdminError> {
-        let reply = self.client.secure(rpc::SecureRequest { step: step.into() }).await;
-        reply.map(|_| ()).map_err(|status| self.error(&status))
+        self.call(|client| client.secure(rpc::SecureRequest { step: step.into() })).await.map(drop)
     }
 
     fn change(&mut self, change: Change) -> BoxFuture<'_, Result<(), AdminError>> {
-        Box::pin(async move {
-            let request = rpc::ChangeRequest { change: Some(change), ..Default::default() };
-            let reply = self.client.change(request).await;
-            reply.map(|_| ()).map_err(|status| self.error(&status))
-        })
+        let request = rpc::ChangeRequest { change: Some(change), ..Default::default() };
+        self.call(|client| client.change(request)).map_ok(drop).boxed()
     }
 
     pub(crate) async fn adopt(&mut self, request: rpc::AdoptRequest) -> Result<(), AdminError> {
-        let reply = self.client.adopt(request).await;
-        reply.map(|_| ()).map_err(|status| self.error(&status))
+        self.call(|client| client.adopt(request)).await.map(drop)
     }
 }
 
@@ -618,6 +603,16 @@ impl AdminError {
             AdminError::Indefinite { addr, reason } => AdminError::Interrupted { addr, reason },
             error => error,
         }
+    }
+
+    /// Classifies the status of a failed request.
+    fn of_status(addr: &str, status: &Status) -> AdminError {
+        let error = match std::error::Error::source(status) {
+            // The server has sent this status.
+            None => ControlError::from(status),
+            Some(cause) => Indefinite::Connection(root_cause(cause)).into(),
+        };
+        AdminError::new(addr, &error)
     }
 
     fn new(addr: &str, error: &ControlError) -> AdminError {
