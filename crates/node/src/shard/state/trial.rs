@@ -3,7 +3,7 @@
 use super::ShardState;
 use super::read::{FETCHED, read_between, refuse};
 use crate::memory::copies::CopyKind;
-use crate::shard::batch::{Batch, ReplySink};
+use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::{Place, ReadSite, Terms};
 use crate::shard::sessions::BatchLog;
@@ -46,6 +46,26 @@ pub(crate) struct Tried {
     pub(crate) next_index: u64,
     /// Whether the replies are right without an entry: nothing has changed, and no key has expired only by the trial's clock.
     pub(crate) is_idle: bool,
+}
+
+/// What the scripts of one batch share in a trial.
+struct BatchTrial<'a> {
+    batch: &'a Batch,
+    out: &'a dyn ReplySink,
+    terms: &'a Terms,
+    /// Whether the trial was empty before this batch.
+    is_first: bool,
+    /// Whether the batch may be shortened: it belongs to a session, and is no `Run` of a prepared part.
+    may_end_early: bool,
+    /// The most bytes of a logged reply; `None` without a session.
+    reply_limit: Option<usize>,
+}
+
+/// A script that was not halted.
+struct TriedScript {
+    draft: Draft,
+    /// Whether the commands behind it are cut from its batch.
+    ends_batch: bool,
 }
 
 impl ShardState {
@@ -152,9 +172,11 @@ impl ShardState {
         for part in log.iter().flat_map(|log| log.header(&**out)) {
             trial.session(part);
         }
-        let is_bounded = batch.tag().is_some();
-        let reply_limit = is_bounded.then(|| self.sessions.replies.reply_limit());
-        // The reads behind the last of these end by themselves.
+        let has_session = batch.tag().is_some();
+        let may_end_early = has_session && !is_run;
+        let reply_limit = if has_session { Some(self.sessions.replies.reply_limit()) } else { None };
+        let batch_trial = BatchTrial { batch, out: &**out, terms, is_first, may_end_early, reply_limit };
+        // Reads after the last logged command check the reply limit when they run, so the trial does not measure them.
         let last_logged = (0..batch.len()).rfind(|n| batch.logs(*n)).unwrap_or(0);
         let mut reply_bytes: usize = 0;
         let mut end = batch.len();
@@ -170,7 +192,7 @@ impl ShardState {
             if n.is_multiple_of(FETCHED) && n + 1 < batch.len() {
                 prefetch_first_keys(trial.machine().keyspace(), batch, n);
             }
-            let is_measured = is_bounded && !is_run && n < last_logged && !item.refused;
+            let is_measured = may_end_early && n < last_logged && !item.refused;
             if !batch.logs(n) {
                 if let Some(part) = log.and_then(|log| log.instead_of(n)) {
                     trial.session(part);
@@ -191,56 +213,78 @@ impl ShardState {
                 }
                 continue;
             }
-            let argv = item.argv().expect("a batch holds what it packed itself");
-            let (mut draft, mut watch) = (out.draft(), Stopwatch::start(&**out));
-            let supervisor = self.scripts.supervise(item.command, terms.clone());
-            if log.is_some() {
-                supervisor.keep_sources(reply_limit.unwrap_or(0));
-            }
-            let runs = trial.catch_up();
-            let before = trial.machine().keyspace().changes();
-            match runs.then(|| trial.script((item.command, item.db, &argv), &supervisor, &mut *draft)) {
-                Some(Ok(())) => {}
-                Some(Err(Refusal::Halted(halt))) => return Err((halt, n)),
-                Some(Err(Refusal::SlotLocked)) => return Err((Halt::SlotLocked, n)),
-                Some(Err(refusal)) => refuse(&mut *draft, refusal),
-                // The next trial does not have to keep the old values of other clients' writes.
-                None if !is_first => return Err((Halt::Long, n)),
-                None => {
-                    trial.skip_script();
-                    draft.error(&refused(item.command, Error::OVER_SERVER_MEMORY.text()));
-                }
-            }
-            watch.ran(batch, n, true, &mut *draft);
-            self.scripts.record_run(item.packed, supervisor.has_written());
-            let changes = trial.machine().keyspace().changes();
-            if let Some(log) = log {
-                let sources = supervisor.take_sources();
-                // Adding the script to the script cache can be repeated.
-                let can_run_again = changes == before
-                    || item.command.flags.has(Flags::RUNS_SCRIPT) && !supervisor.has_written();
-                match log.script_reply((draft.contents(), &sources), changes.1, reply_limit) {
-                    // Behind the logged part of its batch, a failover does not lose its reply.
-                    LoggedReply::Withheld if is_bounded && !is_run && can_run_again => {
-                        trial.session_before_script(SessionPart::End);
-                        end = n + 1;
-                    }
-                    reply @ LoggedReply::Referring { .. } => {
-                        trial.session_before_script(SessionPart::Reply(reply))
-                    }
-                    reply => trial.session(SessionPart::Reply(reply)),
-                }
-            }
+            let script = self.try_script(trial, &batch_trial, n, &item, log).map_err(|halt| (halt, n))?;
             if is_measured {
-                reply_bytes += draft.contents().map_or(BATCH_REPLY_BYTES, |reply| reply.packed_bytes());
+                reply_bytes +=
+                    script.draft.out.contents().map_or(BATCH_REPLY_BYTES, |reply| reply.packed_bytes());
             }
-            drafts.push_back(Draft { out: draft, changes: runs.then_some(changes) });
-            if end == n + 1 {
+            drafts.push_back(script.draft);
+            if script.ends_batch {
+                end = n + 1;
                 break;
             }
         }
         batch.shorten(end);
         Ok(())
+    }
+
+    /// Runs `item`, which is command `n` of its batch. With a `log`, the script's reply is added to the trial as well.
+    #[inline]
+    fn try_script(
+        &self,
+        trial: &mut Trial<'_>,
+        batch_trial: &BatchTrial<'_>,
+        n: usize,
+        item: &BatchItem<'_>,
+        log: Option<&mut BatchLog<'_>>,
+    ) -> Result<TriedScript, Halt> {
+        let &BatchTrial { batch, out, terms, is_first, may_end_early, reply_limit } = batch_trial;
+        let argv = item.argv().expect("a batch holds what it packed itself");
+        let mut draft = out.draft();
+        let mut watch = Stopwatch::start(out);
+        let supervisor = self.scripts.supervise(item.command, terms.clone());
+        if log.is_some() {
+            supervisor.keep_sources(reply_limit.unwrap_or(0));
+        }
+        let runs = trial.catch_up();
+        let before = trial.machine().keyspace().changes();
+        if runs {
+            match trial.script((item.command, item.db, &argv), &supervisor, &mut *draft) {
+                Ok(()) => {}
+                Err(Refusal::Halted(halt)) => return Err(halt),
+                Err(Refusal::SlotLocked) => return Err(Halt::SlotLocked),
+                Err(refusal) => refuse(&mut *draft, refusal),
+            }
+        } else if is_first {
+            trial.skip_script();
+            draft.error(&refused(item.command, Error::OVER_SERVER_MEMORY.text()));
+        } else {
+            // The next trial does not have to keep the old values of other clients' writes.
+            return Err(Halt::Long);
+        }
+        watch.ran(batch, n, true, &mut *draft);
+        self.scripts.record_run(item.packed, supervisor.has_written());
+        let changes = trial.machine().keyspace().changes();
+        let mut ends_batch = false;
+        if let Some(log) = log {
+            let sources = supervisor.take_sources();
+            // Adding the script to the script cache can be repeated.
+            let can_run_again =
+                changes == before || item.command.flags.has(Flags::RUNS_SCRIPT) && !supervisor.has_written();
+            match log.script_reply((draft.contents(), &sources), changes.1, reply_limit) {
+                // Behind the logged part of its batch, a failover does not lose its reply.
+                LoggedReply::Withheld if may_end_early && can_run_again => {
+                    trial.session_before_script(SessionPart::End);
+                    ends_batch = true;
+                }
+                reply @ LoggedReply::Referring { .. } => {
+                    trial.session_before_script(SessionPart::Reply(reply))
+                }
+                reply => trial.session(SessionPart::Reply(reply)),
+            }
+        }
+        let changes = if runs { Some(changes) } else { None };
+        Ok(TriedScript { draft: Draft { out: draft, changes }, ends_batch })
     }
 
     /// Answers the batches of an [idle](Tried::is_idle) trial, whose clock was `clock_ms`.
