@@ -153,7 +153,10 @@ impl LocalEpochs {
     #[inline]
     pub(crate) fn update(&self, machine: &ShardMachine) {
         let is_sending = machine.last_move().is_some_and(|last| last.phase == Phase::Sending);
-        self.is_sending_slots.store(is_sending, Ordering::Relaxed);
+        // A store for each entry would take the cache line away from the threads that read these flags.
+        if is_sending != self.is_sending_slots.load(Ordering::Relaxed) {
+            self.is_sending_slots.store(is_sending, Ordering::Relaxed);
+        }
         if !machine.jointly_changed().is_empty() {
             self.changes.record(machine.jointly_changed(), self.environment.now());
         }
