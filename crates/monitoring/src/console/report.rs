@@ -6,7 +6,7 @@ use crate::details::{self, Details};
 use crate::health::certificates;
 use crate::health::deployment::DeploymentMismatch;
 use crate::health::machine;
-use crate::health::overview::{LongReadReport, PortReport, ReplicaReport, Report};
+use crate::health::overview::{HealthFacts, LongReadReport, PortReport, ReplicaReport, Report};
 use crate::history::{History, Span};
 use crate::import;
 use crate::jobs::migrations::FinishedMigration;
@@ -74,25 +74,9 @@ impl Console {
         });
         let unordered_proxies = self.status.proxies_below_level_5().into_iter().filter(|_| keeps_order);
         let backups = self.node.backup_status().borrow().clone();
-        Report {
-            server: self.me(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            started_ms: millis(process_start()),
-            console_port: self.port,
-            memory_bytes: kvorum_platform::memory::usage().resident_bytes,
-            memory_short: self.node.is_memory_short(),
-            memory: Some(server.memory),
+        let facts = HealthFacts {
             rejected_ms: rejected.collect(),
             rejections: own.rejections.clone(),
-            rejected_select: self.status.rejected_select(),
-            rejected_selects: self.status.rejected_selects(),
-            has_cross_slot_errors: own.has_cross_slot_errors,
-            cross_slot: own.cross_slot.clone(),
-            loading: description.loading.into_keys().collect(),
-            sentinel_login_failure: self.status.sentinel_login_failure(),
-            sentinel_name_failure: self.status.sentinel_name_failure(),
-            refused_across_slots: self.status.refused_across_slots(),
-            unordered_proxies: unordered_proxies.map(|host| host.to_string()).collect(),
             tiebreaker_address: self
                 .status
                 .settings()
@@ -102,28 +86,47 @@ impl Console {
                 .as_ref()
                 .map(ToString::to_string),
             has_slow_disk: machine::has_slow_disk(&own.samples),
+            settings: Some(server.cluster_values),
+            password_mark: Some(server.password_mark),
+            tls_problems: certificates::problems(self.me(), &self.status.tls(self.node.config())),
+            exposures: self.status.exposures(self.node.config()),
+            claimed_by: self.node.claimed_by(),
+            standalone: self.status.settings().start.standalone,
+            unready: self.node.unready(),
+            backup_failure: backups.backup_failure,
+            retention_failure: backups.retention_failure,
+            archive_failure: backups.archive_failure,
+            node_name: Some(self.status.settings().start.node_name.clone()).filter(|name| !name.is_empty()),
+            announce_error: own.announce_error.clone(),
+            mismatch: DeploymentMismatch::of(&self.node, &self.status.settings().start).unwrap_or_default(),
+            is_unrecorded: self.node.is_unrecorded(),
+        };
+        Report {
+            server: self.me(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            started_ms: millis(process_start()),
+            console_port: self.port,
+            memory_bytes: kvorum_platform::memory::usage().resident_bytes,
+            memory_short: self.node.is_memory_short(),
+            memory: Some(server.memory),
+            facts,
+            rejected_select: self.status.rejected_select(),
+            rejected_selects: self.status.rejected_selects(),
+            has_cross_slot_errors: own.has_cross_slot_errors,
+            cross_slot: own.cross_slot.clone(),
+            loading: description.loading.into_keys().collect(),
+            sentinel_login_failure: self.status.sentinel_login_failure(),
+            sentinel_name_failure: self.status.sentinel_name_failure(),
+            refused_across_slots: self.status.refused_across_slots(),
+            unordered_proxies: unordered_proxies.map(|host| host.to_string()).collect(),
             disk_full: self.node.is_disk_full(),
             cpu_cores: last.map_or(0.0, |last| last.cpu_ms as f64 / last.step_ms.max(1) as f64),
             ports: ports.collect(),
             endpoint: self.status.endpoint().map(|port| of_port(&port, 0.0)),
             sentinel: self.status.sentinel_port().map(|port| of_port(&port, 0.0)),
-            settings: Some(server.cluster_values),
-            password_mark: Some(server.password_mark),
-            tls_problems: certificates::problems(self.me(), &self.status.tls(self.node.config())),
-            exposures: self.status.exposures(self.node.config()),
             has_importer: import::has_importer(&self.node, &self.status),
-            claimed_by: self.node.claimed_by(),
-            standalone: self.status.settings().start.standalone,
             start_command: Some(self.start_command.clone()),
-            unready: self.node.unready(),
-            backup_failure: backups.backup_failure,
-            retention_failure: backups.retention_failure,
-            archive_failure: backups.archive_failure,
             rejected_peers: own.rejected_peers.clone(),
-            node_name: Some(self.status.settings().start.node_name.clone()).filter(|name| !name.is_empty()),
-            announce_error: own.announce_error.clone(),
-            mismatch: DeploymentMismatch::of(&self.node, &self.status.settings().start).unwrap_or_default(),
-            is_unrecorded: self.node.is_unrecorded(),
             unconfirmed: own.unconfirmed.clone(),
             shares: own.shares.clone(),
             databases: own.databases.clone(),

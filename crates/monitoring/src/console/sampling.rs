@@ -39,7 +39,7 @@ pub(super) struct LocalState {
     is_complete: bool,
     /// See `Report::unconfirmed`.
     pub(super) unconfirmed: Vec<u64>,
-    /// See `Report::rejections`.
+    /// See `HealthFacts::rejections`.
     pub(super) rejections: Vec<ClientRejection>,
     /// See `Report::has_cross_slot_errors`.
     pub(super) has_cross_slot_errors: bool,
@@ -55,7 +55,7 @@ pub(super) struct LocalState {
     pub(super) shares: BTreeMap<u16, balance::Shares>,
     /// See `Report::rejected_peers`.
     pub(super) rejected_peers: BTreeMap<u64, String>,
-    /// See `Report::announce_error`.
+    /// See `HealthFacts::announce_error`.
     pub(super) announce_error: Option<String>,
 }
 

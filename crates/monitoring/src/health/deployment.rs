@@ -42,7 +42,7 @@ pub(super) fn problems(servers: &[ServerRow]) -> impl Iterator<Item = Found> {
 }
 
 fn unpublished_port(server: &ServerRow) -> Option<Found> {
-    let port = server.mismatch.unpublished_port?;
+    let port = server.facts.mismatch.unpublished_port?;
     let title = format!("Port {port} of server {} is not published", server.id);
     let means = "Cluster and Sentinel clients cannot reach shards at ports above announce-last-port.";
     let text = format!(
@@ -54,8 +54,8 @@ fn unpublished_port(server: &ServerRow) -> Option<Found> {
 }
 
 fn other_mode(servers: &[ServerRow]) -> Option<Found> {
-    let mode = servers.iter().find_map(|server| server.mismatch.actual_mode)?;
-    let affected = servers.iter().filter(|server| server.mismatch.actual_mode.is_some());
+    let mode = servers.iter().find_map(|server| server.facts.mismatch.actual_mode)?;
+    let affected = servers.iter().filter(|server| server.facts.mismatch.actual_mode.is_some());
     let ids: BTreeSet<u64> = affected.map(|server| server.id).collect();
     let title = format!("The mode configured on {} has no effect", several("server", &ids));
     let means = format!("The cluster was created in {mode} mode, and stays in it.");

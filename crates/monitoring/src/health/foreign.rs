@@ -12,11 +12,11 @@ pub(crate) fn problems(servers: &[ServerRow]) -> Vec<Found> {
             let title = format!("Another cluster answers at the address of server {id}");
             all.push(conflict(title, &format!("The server at {peer} belongs to cluster {cluster}.")));
         }
-        if let Some(cluster) = &server.claimed_by {
+        if let Some(cluster) = &server.facts.claimed_by {
             let title = format!("Another cluster has a member at the address of server {id}");
             all.push(conflict(title, &format!("Servers of cluster {cluster} keep connecting to {peer}.")));
         }
-        if server.standalone && servers.len() > 1 {
+        if server.facts.standalone && servers.len() > 1 {
             all.push(found(
                 ProblemKind::StandaloneEnabled,
                 Level::Advice,

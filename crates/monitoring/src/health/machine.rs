@@ -17,7 +17,7 @@ const SLOW_SYNC_MS: f64 = 111.0;
 
 pub(super) fn problems(servers: &[ServerRow], shards: &[ShardRow]) -> Vec<Found> {
     let mut all = Vec::from_iter(full_disks(servers, shards));
-    all.extend(servers.iter().filter(|server| server.has_slow_disk).map(slow_disk));
+    all.extend(servers.iter().filter(|server| server.facts.has_slow_disk).map(slow_disk));
     all.extend(servers.iter().filter(|server| server.clock_skew_ms.unsigned_abs() > MAX_SKEW_MS).map(clock));
     all
 }
@@ -100,7 +100,7 @@ pub(crate) fn clocks_ahead(ahead_ms: &BTreeMap<ShardId, u64>, peer: &str) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::overview::ReplicaRow;
+    use crate::health::overview::{HealthFacts, ReplicaRow};
 
     #[test]
     fn full_disks_are_an_outage_when_one_shard_has_no_majority_with_room() {
@@ -123,7 +123,8 @@ mod tests {
         // Bucket 72 ends at 262 ms, and bucket 67 at 110 ms.
         for (bucket, count, is_slow) in [(72, 15, false), (72, 1, true), (67, 14, true), (67, 1, false)] {
             samples.extend(vec![Sample { syncs: vec![(bucket, 1)], ..Sample::default() }; count]);
-            let server = ServerRow { has_slow_disk: has_slow_disk(&samples), ..ServerRow::default() };
+            let facts = HealthFacts { has_slow_disk: has_slow_disk(&samples), ..HealthFacts::default() };
+            let server = ServerRow { facts, ..ServerRow::default() };
             assert_eq!(problems(&[server], &[]).len(), usize::from(is_slow));
         }
     }

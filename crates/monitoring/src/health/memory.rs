@@ -74,7 +74,7 @@ fn full_shards(level: Level, servers: &[ServerRow], shards: &[ShardRow]) -> Opti
 
 /// Commands that were rejected although their shard may have room for smaller ones.
 fn rejections(cause: OomCause, servers: &[ServerRow], shards: &[ShardRow]) -> Option<Found> {
-    let age = |server: &ServerRow| server.rejected_ms.get(&cause).copied().map(Duration::from_millis);
+    let age = |server: &ServerRow| server.facts.rejected_ms.get(&cause).copied().map(Duration::from_millis);
     let rejecting = servers.iter().filter(|server| age(server).is_some_and(|age| age < REMEMBERED));
     let level =
         if rejecting.clone().filter_map(age).min()? < OOM_WINDOW { Level::Bad } else { Level::Advice };
@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn a_past_rejection_advises_no_more_memory_after_the_limit_was_raised() {
         let (mut servers, mut shards) = cluster();
-        servers[1].rejected_ms.insert(OomCause::Data, 300_000);
+        servers[1].facts.rejected_ms.insert(OomCause::Data, 300_000);
         let count = |shards: &[_]| rejections(OomCause::Data, &servers, shards).unwrap().0.remedies.len();
         assert_eq!(count(&shards), 2);
         shards[0].data.as_mut().unwrap().limit = Some(4096 * MIB);
@@ -258,7 +258,7 @@ mod tests {
         let (mut servers, _) = cluster();
         for cause in OomCause::ALL {
             for (age_ms, level) in [(0, Some(Level::Bad)), (10_000, Some(Level::Advice)), (600_000, None)] {
-                servers[0].rejected_ms = [(cause, age_ms)].into();
+                servers[0].facts.rejected_ms = [(cause, age_ms)].into();
                 assert_eq!(problems(&servers, &[]).first().map(|(problem, _)| problem.level), level);
             }
         }

@@ -22,7 +22,7 @@ pub(crate) fn problem(level: u16, servers: &[ServerRow]) -> Option<Found> {
         return None;
     }
     let mut means = "Servers of this version answer clients with LOADING.".to_owned();
-    let reasons = BTreeSet::from_iter(servers.iter().flat_map(|server| &server.unready));
+    let reasons = BTreeSet::from_iter(servers.iter().flat_map(|server| &server.facts.unready));
     for obstacle in reasons.into_iter().filter(|reason| **reason != UnservedLevel(level).to_string()) {
         means += &format!(" The level does not rise yet: {obstacle}.");
     }

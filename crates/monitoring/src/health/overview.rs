@@ -41,11 +41,9 @@ pub(crate) struct Report {
     pub(crate) memory_short: bool,
     /// Where its memory goes.
     pub(crate) memory: Option<MemoryReport>,
-    /// How long ago it last rejected a command for each cause, in milliseconds.
-    pub(crate) rejected_ms: BTreeMap<OomCause, u64>,
-    /// Its other recent rejections of clients.
-    #[serde(deserialize_with = "crate::json::or_default")]
-    pub(crate) rejections: Vec<ClientRejection>,
+    /// The part that its row gets unchanged. In JSON, these are fields of the report itself.
+    #[serde(flatten)]
+    pub(crate) facts: HealthFacts,
     /// A client whose SELECT was rejected lately.
     pub(crate) rejected_select: Option<String>,
     /// All such clients since it started.
@@ -64,10 +62,6 @@ pub(crate) struct Report {
     pub(crate) sentinel_name_failure: Option<String>,
     /// The hosts of proxies of version 0.4, once the cluster could keep the order across shards.
     pub(crate) unordered_proxies: Vec<String>,
-    /// Its `tiebreaker-address`.
-    pub(crate) tiebreaker_address: Option<String>,
-    /// See [`has_slow_disk`](super::machine::has_slow_disk).
-    pub(crate) has_slow_disk: bool,
     /// Whether its disk is full.
     pub(crate) disk_full: bool,
     /// CPU time per second of the last step, in cores.
@@ -78,40 +72,12 @@ pub(crate) struct Report {
     pub(crate) endpoint: Option<PortReport>,
     /// Its Sentinel port.
     pub(crate) sentinel: Option<PortReport>,
-    /// The values that its own sources give to settings of the whole cluster.
-    pub(crate) settings: Option<SettingValues>,
-    /// The first digits of a hash of its own `requirepass`, or none.
-    pub(crate) password_mark: Option<String>,
-    /// The problems of its certificates.
-    pub(crate) tls_problems: Vec<Problem>,
-    /// The ways in which other machines get in without a password or a secret.
-    pub(crate) exposures: Vec<String>,
-    /// Another cluster that expects a member at its address.
-    pub(crate) claimed_by: Option<String>,
-    /// Whether it runs with the setting `standalone`.
-    pub(crate) standalone: bool,
     /// The command that starts it again.
     pub(crate) start_command: Option<String>,
     /// See [`has_importer`](crate::import::has_importer).
     pub(crate) has_importer: Option<bool>,
-    /// Why `/readyz` says that it is not ready.
-    pub(crate) unready: Vec<String>,
-    /// Why its last scheduled backup has failed.
-    pub(crate) backup_failure: Option<String>,
-    /// Why it cannot delete old backups.
-    pub(crate) retention_failure: Option<String>,
-    /// Why the log archive is falling behind.
-    pub(crate) archive_failure: Option<String>,
     /// The servers with which its handshakes fail, with the reasons.
     pub(crate) rejected_peers: BTreeMap<u64, String>,
-    /// Its setting `node-name`.
-    pub(crate) node_name: Option<String>,
-    /// Why its announced address does not answer.
-    pub(crate) announce_error: Option<String>,
-    /// Its settings that do not fit the topology.
-    pub(crate) mismatch: DeploymentMismatch,
-    /// Whether the topology has other addresses or another zone for it than its settings have.
-    pub(crate) is_unrecorded: bool,
     /// The ids of the voters that confirm nothing, in the shards that it leads.
     pub(crate) unconfirmed: Vec<u64>,
     /// The figures of the shards that it leads.
@@ -134,6 +100,52 @@ pub(crate) struct Report {
     pub(crate) heard_ms: BTreeMap<u64, u64>,
     /// How long ago it knew a leader of each shard, in milliseconds.
     pub(crate) led_ms: BTreeMap<u16, u64>,
+}
+
+/// What a server reports about itself for the rules that find problems. The overview does not publish it.
+///
+/// Maps with numbers as keys belong in [`Report`]. Serde cannot read them in a flattened struct, so the whole report
+/// would be rejected.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct HealthFacts {
+    /// How long ago it last rejected a command for each cause, in milliseconds.
+    pub(crate) rejected_ms: BTreeMap<OomCause, u64>,
+    /// Its other recent rejections of clients.
+    #[serde(deserialize_with = "crate::json::or_default")]
+    pub(crate) rejections: Vec<ClientRejection>,
+    /// Its `tiebreaker-address`.
+    pub(crate) tiebreaker_address: Option<String>,
+    /// See [`has_slow_disk`](super::machine::has_slow_disk).
+    pub(crate) has_slow_disk: bool,
+    /// The values that its own sources give to settings of the whole cluster.
+    pub(crate) settings: Option<SettingValues>,
+    /// The first digits of a hash of its own `requirepass`, or none.
+    pub(crate) password_mark: Option<String>,
+    /// The problems of its certificates.
+    pub(crate) tls_problems: Vec<Problem>,
+    /// The ways in which other machines get in without a password or a secret.
+    pub(crate) exposures: Vec<String>,
+    /// Another cluster that expects a member at its address.
+    pub(crate) claimed_by: Option<String>,
+    /// Whether it runs with the setting `standalone`.
+    pub(crate) standalone: bool,
+    /// Why `/readyz` says that it is not ready.
+    pub(crate) unready: Vec<String>,
+    /// Why its last scheduled backup has failed.
+    pub(crate) backup_failure: Option<String>,
+    /// Why it cannot delete old backups.
+    pub(crate) retention_failure: Option<String>,
+    /// Why the log archive is falling behind.
+    pub(crate) archive_failure: Option<String>,
+    /// Its setting `node-name`.
+    pub(crate) node_name: Option<String>,
+    /// Why its announced address does not answer.
+    pub(crate) announce_error: Option<String>,
+    /// Its settings that do not fit the topology.
+    pub(crate) mismatch: DeploymentMismatch,
+    /// Whether the topology has other addresses or another zone for it than its settings have.
+    pub(crate) is_unrecorded: bool,
 }
 
 /// A client port.
@@ -279,21 +291,12 @@ pub struct ServerRow {
     pub memory_bytes: Option<u64>,
     pub(crate) memory_short: bool,
     pub(crate) memory: Option<MemoryReport>,
-    /// See [`Report::rejections`].
+    /// The defaults if it did not answer.
     #[serde(skip)]
-    pub(crate) rejections: Vec<ClientRejection>,
-    /// See [`Report::tiebreaker_address`].
-    #[serde(skip)]
-    pub(crate) tiebreaker_address: Option<String>,
-    /// See [`Report::has_slow_disk`].
-    #[serde(skip)]
-    pub(crate) has_slow_disk: bool,
+    pub(crate) facts: HealthFacts,
     /// How far its wall clock is ahead of the median.
     #[serde(skip)]
     pub(crate) clock_skew_ms: i64,
-    /// See [`Report::rejected_ms`].
-    #[serde(skip)]
-    pub(crate) rejected_ms: BTreeMap<OomCause, u64>,
     pub(crate) disk_full: bool,
     /// CPU time per second.
     pub cpu_cores: Option<f64>,
@@ -308,9 +311,6 @@ pub struct ServerRow {
     /// Whether a client seems to leak connections to its Sentinel port.
     #[serde(skip)]
     pub(crate) sentinel_leak: bool,
-    /// See [`Report::password_mark`].
-    #[serde(skip)]
-    pub(crate) password_mark: Option<String>,
     /// Another cluster that answers at its address.
     #[serde(skip)]
     pub(crate) foreign_cluster: Option<String>,
@@ -320,21 +320,6 @@ pub struct ServerRow {
     /// Whether it had a replica of a shard that was recovered.
     #[serde(skip)]
     pub(crate) had_fenced_replica: bool,
-    /// See [`Report::claimed_by`].
-    #[serde(skip)]
-    pub(crate) claimed_by: Option<String>,
-    /// See [`Report::standalone`].
-    #[serde(skip)]
-    pub(crate) standalone: bool,
-    /// See [`Report::tls_problems`].
-    #[serde(skip)]
-    pub(crate) tls_problems: Vec<Problem>,
-    /// See [`Report::exposures`].
-    #[serde(skip)]
-    pub(crate) exposures: Vec<String>,
-    /// See [`Report::settings`].
-    #[serde(skip)]
-    pub(crate) settings: Option<SettingValues>,
     /// The client port with the most slow commands of the last seconds, and their number.
     #[serde(skip)]
     pub(crate) slow: Option<(String, u64)>,
@@ -345,33 +330,9 @@ pub struct ServerRow {
     /// The command that starts it again.
     #[serde(skip)]
     pub(crate) start_command: String,
-    /// See [`Report::unready`].
-    #[serde(skip)]
-    pub(crate) unready: Vec<String>,
-    /// See [`Report::backup_failure`].
-    #[serde(skip)]
-    pub(crate) backup_failure: Option<String>,
-    /// See [`Report::retention_failure`].
-    #[serde(skip)]
-    pub(crate) retention_failure: Option<String>,
-    /// See [`Report::archive_failure`].
-    #[serde(skip)]
-    pub(crate) archive_failure: Option<String>,
     /// See [`Report::rejected_peers`].
     #[serde(skip)]
     pub(crate) rejected_peers: BTreeMap<u64, String>,
-    /// See [`Report::node_name`].
-    #[serde(skip)]
-    pub(crate) node_name: Option<String>,
-    /// See [`Report::announce_error`].
-    #[serde(skip)]
-    pub(crate) announce_error: Option<String>,
-    /// See [`Report::mismatch`].
-    #[serde(skip)]
-    pub(crate) mismatch: DeploymentMismatch,
-    /// See [`Report::is_unrecorded`].
-    #[serde(skip)]
-    pub(crate) is_unrecorded: bool,
     /// Whether it has answered no question on its peer port for some seconds.
     #[serde(skip)]
     pub(crate) is_unreachable: bool,
@@ -473,10 +434,7 @@ pub(crate) fn join(
                 memory_bytes: report.map(|report| report.memory_bytes),
                 memory_short: report.is_some_and(|report| report.memory_short),
                 memory: report.and_then(|report| report.memory),
-                rejected_ms: report.map(|report| report.rejected_ms.clone()).unwrap_or_default(),
-                rejections: report.map(|report| report.rejections.clone()).unwrap_or_default(),
-                tiebreaker_address: report.and_then(|report| report.tiebreaker_address.clone()),
-                has_slow_disk: report.is_some_and(|report| report.has_slow_disk),
+                facts: report.map(|report| report.facts.clone()).unwrap_or_default(),
                 clock_skew_ms: 0,
                 disk_full: report.is_some_and(|report| report.disk_full),
                 cpu_cores: report.map(|report| report.cpu_cores),
@@ -486,30 +444,16 @@ pub(crate) fn join(
                 fullest: fullest.map_or((0, 0), |port| (port.connections, port.max_connections)),
                 leak: leak.map(|(shard, port)| port_of(shard, port)).or(endpoint_leak),
                 sentinel_leak: sentinel.is_some_and(|port| port.leak),
-                settings: report.and_then(|report| report.settings.clone()),
-                password_mark: report.and_then(|report| report.password_mark.clone()),
                 foreign_cluster: None,
                 is_emptied: false,
                 had_fenced_replica: false,
-                claimed_by: report.and_then(|report| report.claimed_by.clone()),
-                standalone: report.is_some_and(|report| report.standalone),
-                tls_problems: report.map(|report| report.tls_problems.clone()).unwrap_or_default(),
-                exposures: report.map(|report| report.exposures.clone()).unwrap_or_default(),
                 slow: slow.map(|(shard, port)| (port_of(shard, port), port.slow)),
                 long_read: ports()
                     .filter_map(|(shard, port)| Some((port_of(shard, port), port.long_read.clone()?)))
                     .max_by_key(|(_, read)| read.seconds),
                 zone: server.zone.clone(),
                 start_command: String::new(),
-                unready: report.map(|report| report.unready.clone()).unwrap_or_default(),
-                backup_failure: report.and_then(|report| report.backup_failure.clone()),
-                archive_failure: report.and_then(|report| report.archive_failure.clone()),
-                retention_failure: report.and_then(|report| report.retention_failure.clone()),
                 rejected_peers: report.map(|report| report.rejected_peers.clone()).unwrap_or_default(),
-                node_name: report.and_then(|report| report.node_name.clone()),
-                announce_error: report.and_then(|report| report.announce_error.clone()),
-                mismatch: report.map(|report| report.mismatch).unwrap_or_default(),
-                is_unrecorded: report.is_some_and(|report| report.is_unrecorded),
                 is_unreachable: false,
             }
         })
@@ -590,6 +534,24 @@ mod tests {
     use super::*;
     use kvorum_frontend::simulation::sample_view;
     use serde_json::json;
+
+    #[test]
+    fn health_facts_are_fields_of_the_report_in_json() {
+        let sent = json!({
+            "rejected_ms": { "data": 7 },
+            "rejections": [{ "cause": { "refused": "maxclients" }, "address": "a:1" }],
+            "settings": { "number": -1, "text": "a" },
+            "claimed_by": null,
+            "unready": ["no leader"],
+            "mismatch": { "unpublished_port": 7001, "actual_mode": "cluster" },
+            "rejected_peers": { "2": "unknown issuer" },
+        });
+        let report: Report = serde_json::from_str(&sent.to_string()).unwrap();
+        let written = serde_json::to_value(&report).unwrap();
+        for (name, value) in sent.as_object().unwrap() {
+            assert_eq!(written.get(name), Some(value), "{name}");
+        }
+    }
 
     #[test]
     fn a_shard_whose_majority_has_stopped_is_leaderless_at_once() {

@@ -18,7 +18,7 @@ pub(super) fn lost_zones(servers: &[ServerRow]) -> BTreeMap<&str, BTreeSet<u64>>
 }
 
 pub(super) fn crowded_nodes(servers: &[ServerRow], shards: &[ShardRow]) -> Vec<Found> {
-    let nodes = grouped(servers, |server| server.node_name.as_deref());
+    let nodes = grouped(servers, |server| server.facts.node_name.as_deref());
     let crowded = nodes.iter().filter_map(|(node, ids)| {
         let depends_on_node = |shard: &&ShardRow| {
             let voters = shard.replicas.iter().filter(|replica| replica.votes);

@@ -120,9 +120,8 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     found.extend(super::memory::problems(scene.servers, scene.shards));
     found.extend(settings(scene));
     found.extend(access(scene));
-    found.extend(
-        scene.servers.iter().flat_map(|server| &server.tls_problems).map(|problem| (problem.clone(), None)),
-    );
+    let tls_problems = scene.servers.iter().flat_map(|server| &server.facts.tls_problems);
+    found.extend(tls_problems.map(|problem| (problem.clone(), None)));
     found.extend(backup_storage(scene));
     found.extend(transfers(scene));
     found.extend(replicas(scene));
@@ -132,7 +131,8 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
     found.extend(super::deployment::problems(scene.servers));
     found.extend(super::placement::crowded_nodes(scene.servers, scene.shards));
     // A lost zone explains why the others are crowded, and a node has its own problem.
-    let is_node = |zone: &String| scene.servers.iter().any(|server| server.node_name.as_ref() == Some(zone));
+    let is_node =
+        |zone: &String| scene.servers.iter().any(|server| server.facts.node_name.as_ref() == Some(zone));
     let unexplained = scene.crowded.iter().filter(|(zone, _)| lost_zones.is_empty() && !is_node(zone));
     found.extend(unexplained.map(|(zone, groups)| crowded(zone, groups)));
     found.extend_from_slice(scene.shortages);
@@ -152,10 +152,11 @@ pub(crate) fn problems(scene: &Observations<'_>, now_ms: u64, seen: &mut FirstSe
 
 fn duplicate_tiebreaker(servers: &[ServerRow]) -> Option<Found> {
     let owners = |address: &String| {
-        let owners = servers.iter().filter(|server| server.tiebreaker_address.as_ref() == Some(address));
+        let owners =
+            servers.iter().filter(|server| server.facts.tiebreaker_address.as_ref() == Some(address));
         Vec::from_iter(owners.map(|server| server.id.to_string()))
     };
-    let mut addresses = servers.iter().filter_map(|server| server.tiebreaker_address.as_ref());
+    let mut addresses = servers.iter().filter_map(|server| server.facts.tiebreaker_address.as_ref());
     let address = addresses.find(|address| owners(address).len() > 1)?;
     let title = format!("Servers {} have the same tiebreaker-address", owners(address).join(", "));
     let means = format!(
@@ -326,7 +327,7 @@ fn settings(scene: &Observations<'_>) -> Vec<Found> {
     let differing = SETTINGS.iter().filter_map(|setting| {
         let mut servers: BTreeMap<Option<&SettingValue>, BTreeSet<u64>> = BTreeMap::new();
         for server in scene.servers {
-            if let Some(own) = &server.settings {
+            if let Some(own) = &server.facts.settings {
                 servers.entry(own.get(setting.name)).or_default().insert(server.id);
             }
         }
@@ -358,10 +359,12 @@ fn settings(scene: &Observations<'_>) -> Vec<Found> {
 /// Servers that other machines can use without a password or a secret, and passwords that differ.
 fn access(scene: &Observations<'_>) -> Vec<Found> {
     let mut all = Vec::new();
-    let open: Vec<&ServerRow> = scene.servers.iter().filter(|server| !server.exposures.is_empty()).collect();
+    let open: Vec<&ServerRow> =
+        scene.servers.iter().filter(|server| !server.facts.exposures.is_empty()).collect();
     if let Some(first) = open.first() {
         let ids = open.iter().map(|server| server.id).collect();
         let remedies = first
+            .facts
             .exposures
             .iter()
             .map(|exposure| remedy(format!("On server {}, {exposure}.", first.id), None));
@@ -379,7 +382,9 @@ fn access(scene: &Observations<'_>) -> Vec<Found> {
     }
     let mut passwords: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
     for server in scene.servers {
-        server.password_mark.iter().for_each(|mark| _ = passwords.entry(mark).or_default().insert(server.id));
+        if let Some(mark) = &server.facts.password_mark {
+            passwords.entry(mark).or_default().insert(server.id);
+        }
     }
     if passwords.len() > 1 {
         let groups = passwords.iter().map(|(mark, ids)| {
@@ -406,7 +411,7 @@ fn transfers(scene: &Observations<'_>) -> Vec<Found> {
     let failures = scene.servers.iter().filter_map(|server| {
         let means = format!(
             "A restore would lose all writes since the last complete backup. Cause: {}",
-            server.backup_failure.as_ref()?
+            server.facts.backup_failure.as_ref()?
         );
         let remedies = vec![remedy(
             "Fix the cause, or correct the backup-to setting. The server retries within a minute.",
@@ -430,7 +435,7 @@ fn transfers(scene: &Observations<'_>) -> Vec<Found> {
 fn backup_storage(scene: &Observations<'_>) -> Vec<Found> {
     let mut all = Vec::new();
     for server in scene.servers {
-        if let Some(cause) = &server.archive_failure {
+        if let Some(cause) = &server.facts.archive_failure {
             let title = format!("Log archiving is failing on server {}", server.id);
             let means = format!("Point-in-time recovery may not reach recent writes. Cause: {cause}");
             let text = "Fix the cause. The archive then catches up, or records a gap and takes a backup.";
@@ -444,7 +449,7 @@ fn backup_storage(scene: &Observations<'_>) -> Vec<Found> {
             ));
         }
         // While backups fail, both usually have the same cause.
-        if let (Some(cause), None) = (&server.retention_failure, &server.backup_failure) {
+        if let (Some(cause), None) = (&server.facts.retention_failure, &server.facts.backup_failure) {
             let title = format!("Backup retention is failing on server {}", server.id);
             let means =
                 format!("Old backups are not deleted, so the backup location fills up. Cause: {cause}");
@@ -554,11 +559,11 @@ fn unproven(scene: &Observations<'_>, server: &ServerRow) -> Option<Found> {
             "Its replicas do not count towards a majority.".to_owned(),
             format!("Check its disk, and that the leaders can connect to {}.", server.peer),
         )
-    } else if !server.unready.is_empty() && !is_explained {
+    } else if !server.facts.unready.is_empty() && !is_explained {
         (
             ProblemKind::ServerUnready,
             format!("Server {id} is not ready"),
-            format!("/readyz reports: {}.", server.unready.join("; ")),
+            format!("/readyz reports: {}.", server.facts.unready.join("; ")),
             "Do not stop another server until it is ready. If the problem persists, check its log."
                 .to_owned(),
         )
@@ -571,7 +576,7 @@ fn unproven(scene: &Observations<'_>, server: &ServerRow) -> Option<Found> {
 /// A server to which clients may be sent in vain.
 fn location(server: &ServerRow) -> Vec<Found> {
     let id = server.id;
-    let dead = server.announce_error.as_ref().map(|error| {
+    let dead = server.facts.announce_error.as_ref().map(|error| {
         let means = format!(
             "Clients are redirected to that address, but the server itself cannot connect to it: {error}."
         );
@@ -586,7 +591,7 @@ fn location(server: &ServerRow) -> Vec<Found> {
             vec![remedy(text, None)],
         )
     });
-    let unrecorded = server.is_unrecorded.then(|| {
+    let unrecorded = server.facts.is_unrecorded.then(|| {
         let means = format!(
             "Clients are still redirected to {}, and replica placement is unchanged.",
             server.address
@@ -694,7 +699,7 @@ mod tests {
 
         let mut shared = cluster([true; 3]);
         for (server, node) in shared.0.iter_mut().zip(["a", "b", "a"]) {
-            server.node_name = Some(node.to_owned());
+            server.facts.node_name = Some(node.to_owned());
         }
         assert_eq!(titles(&shared), ["Servers 1 and 3 share node a"]);
 
@@ -739,10 +744,10 @@ mod tests {
     #[test]
     fn a_server_that_is_up_has_to_prove_its_health() {
         let mut cluster = cluster([true; 3]);
-        cluster.0[0].unready = vec!["shard 0: no leader is known".to_owned()];
+        cluster.0[0].facts.unready = vec!["shard 0: no leader is known".to_owned()];
         cluster.1[1].replicas[1].is_unconfirmed = true;
         cluster.0[2].is_unreachable = true;
-        cluster.0[2].is_unrecorded = true;
+        cluster.0[2].facts.is_unrecorded = true;
         let titles: Vec<String> = found_in(&cluster, &[]).into_iter().map(|problem| problem.title).collect();
         let wanted = [
             "Server 1 is not ready",

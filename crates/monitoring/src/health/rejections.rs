@@ -123,7 +123,7 @@ fn counters(stats: PortSnapshot) -> Vec<(Cause, u64)> {
 pub(super) fn problems(servers: &[ServerRow], has_outage: bool) -> Vec<Found> {
     let mut all = Vec::new();
     for server in servers {
-        for ClientRejection { cause, address } in &server.rejections {
+        for ClientRejection { cause, address } in &server.facts.rejections {
             match cause {
                 Cause::Refused(reason) => all.push(refused(server.id, reason, address)),
                 Cause::Disconnected(setting) => all.push(disconnected(server.id, setting, address)),
@@ -201,6 +201,7 @@ fn failing(server: &ServerRow, code: &str) -> Found {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::health::overview::HealthFacts;
 
     /// The number of problems after each reading of a counter, five seconds apart.
     fn reported<const N: usize>(cause: &Cause, counts: [u64; N], has_outage: bool) -> [usize; N] {
@@ -209,8 +210,8 @@ mod tests {
         counts.map(|count| {
             now += WINDOW / 2;
             tracker.record(1, "a:1", cause.clone(), count, now);
-            problems(&[ServerRow { rejections: tracker.recent(now), ..ServerRow::default() }], has_outage)
-                .len()
+            let facts = HealthFacts { rejections: tracker.recent(now), ..HealthFacts::default() };
+            problems(&[ServerRow { facts, ..ServerRow::default() }], has_outage).len()
         })
     }
 
