@@ -1,7 +1,7 @@
 //! Receives the replies while an entry is applied: for the clients that submitted it, and for the reply cache.
 
 use super::ChangeListener;
-use super::read::{read_between, refuse};
+use super::read::{may_drop_reads, read_between, refuse};
 use crate::data_dir::applying::Trail;
 use crate::shard::blocked::{Waiter as Waits, Wakeups};
 use crate::shard::proposer::submission::Submission;
@@ -105,7 +105,7 @@ impl<'a, 'm> Replies<'a, 'm> {
             read_between(machine, batch, &item, (terms, &mut self.work), &mut **out);
             let next = self.command + 1;
             let ends = next == batch.len()
-                || batch.tag().is_some() && out.is_full() && !(next..batch.len()).any(|n| batch.logs(n));
+                || may_drop_reads(batch, &**out) && !(next..batch.len()).any(|n| batch.logs(n));
             self.watch.ran(batch, self.command, ends, &mut **out);
             self.command = if ends { batch.len() } else { next };
         }

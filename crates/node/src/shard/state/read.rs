@@ -326,6 +326,13 @@ fn read_slice(
     Ok(())
 }
 
+/// Whether a batch with writes may end before its last reads, because `out` is full. Only the batch of a session
+/// may: its caller sends the unanswered reads again.
+#[inline]
+pub(super) fn may_drop_reads(batch: &Batch, out: &dyn ReplySink) -> bool {
+    batch.tag().is_some() && out.is_full()
+}
+
 pub(super) fn read_one(
     machine: &ShardMachine,
     batch: &Batch,

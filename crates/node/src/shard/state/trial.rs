@@ -1,7 +1,7 @@
 //! Runs the scripts of waiting batches on the leader's state, and takes their changes back. The replies wait in drafts until the entry is applied.
 
 use super::ShardState;
-use super::read::{FETCHED, read_between, refuse};
+use super::read::{FETCHED, may_drop_reads, read_between, refuse};
 use crate::memory::copies::CopyKind;
 use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::proposer::submission::Submission;
@@ -303,7 +303,7 @@ impl ShardState {
                     continue;
                 }
                 read_between(&machine, batch, &item, (terms, &mut work), &mut **out);
-                let ends = n + 1 == batch.len() || batch.tag().is_some() && out.is_full();
+                let ends = n + 1 == batch.len() || may_drop_reads(batch, &**out);
                 watch.ran(batch, n, ends, &mut **out);
                 if ends {
                     break;
