@@ -10,34 +10,28 @@
 mod archive;
 mod archiver;
 mod catalog;
-mod listing;
 mod manifest;
-mod meter;
-mod order;
 mod read;
 mod restore;
 mod retention;
 mod schedule;
-mod select;
-mod shard_data;
 mod site;
 mod store;
 mod take;
-mod visit;
 
 pub use archive::{FlushId, ParseTargetError, RecoveryTarget, TORN_TRANSACTIONS, Timeline};
+pub use catalog::select::{BackupSelector, SelectedBackup, holds_backups, temporary_dir};
 pub use catalog::{Catalog, CatalogError, ClusterBackups};
 pub use manifest::{Manifest, ShardFile, utc};
+pub use read::shard_data::ShardData;
+pub use read::visit::VisitError;
 pub use read::{Backup, VerifyReport};
 pub use restore::{Overrides, Restoration, Shape};
 pub use retention::{ExpiredBackups, remove_old};
 pub use schedule::Schedule;
-pub use select::{BackupSelector, SelectedBackup, holds_backups, temporary_dir};
-pub use shard_data::ShardData;
 pub use site::{
     BootstrapGuard, Claim, ClaimStep, Role, RunningStandby, SeedReport, Site, SiteClient, SiteError, Standby,
     StandbyConfig, Survey, seed_rows,
 };
 pub use store::{ObjectReader, ObjectWriter, Store, StoredFile, is_object_url};
 pub use take::{CompletedBackup, Origin, take};
-pub use visit::VisitError;

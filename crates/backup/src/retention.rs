@@ -3,8 +3,8 @@
 use crate::archive::History;
 use crate::archive::decisions::Decisions;
 use crate::archiver::Cursor;
+use crate::catalog::order::sort_by_position;
 use crate::manifest::{MANIFEST, formatted};
-use crate::order::sort_by_position;
 use crate::read::Backup;
 use crate::schedule::Schedule;
 use crate::store::Store;

@@ -4,7 +4,7 @@
 //! backup that its predecessor did not finish.
 
 use crate::archiver::{self, BaseBackups};
-use crate::listing::newest_backups;
+use crate::catalog::listing::newest_backups;
 use crate::retention::{ABANDONED_MS, remove_incomplete, remove_old_with_logs};
 use crate::store::Store;
 use crate::take::{CompletedBackup, Origin, take_with_cut};

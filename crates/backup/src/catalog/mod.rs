@@ -2,9 +2,13 @@
 //!
 //! Contract: no choice is a guess. An unreadable manifest is an error wherever it could change the result.
 
+pub(crate) mod listing;
+pub(crate) mod order;
+pub(crate) mod select;
+
 use crate::archive::{self, decisions::Decisions, follower::read_mark};
+use crate::catalog::order::sort_by_position;
 use crate::manifest::{Manifest, utc};
-use crate::order::sort_by_position;
 use crate::read::Backup;
 use crate::store::Store;
 use crate::store::concurrent::{self, BATCH_REQUESTS};

@@ -1,5 +1,8 @@
 //! Finds a backup in a store, and reads its shards.
 
+pub(crate) mod shard_data;
+pub(crate) mod visit;
+
 use crate::manifest::{BLOCK_BYTES, MANIFEST, MANIFEST_BYTES, Manifest, ShardFile};
 use crate::restore::rules::CrossSlotRules;
 use crate::store::Store;

@@ -1,12 +1,14 @@
 //! Takes a backup of a running cluster.
 
+mod meter;
+
 use crate::manifest::{MANIFEST, Manifest, ShardFile, formatted};
-use crate::meter::BackupMeter;
 use crate::retention::{ABANDONED_MS, remove_incomplete};
 use crate::store::Store;
 use anyhow::{Context, Result, ensure};
 use kvorum_node::AdminCredentials;
 use kvorum_node::{AdminError, BackupCut, BackupParts, FailoverClient};
+use meter::BackupMeter;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tracing::warn;
