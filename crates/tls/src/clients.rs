@@ -1,14 +1,14 @@
 //! The two ends of a client's connection.
 
+use crate::certificate::expiry::{CertificateStatus, Expiries};
+use crate::certificate::fitness::{CertificateNeed, Fitness};
+use crate::certificate::identity::Identity;
+use crate::certificate::verify::TrustStore;
 use crate::cipher_list;
-use crate::expiry::{CertificateStatus, Expiries};
 use crate::files::TlsError;
-use crate::fitness::{CertificateNeed, Fitness};
 use crate::handshake::{self, OF_CLIENTS};
-use crate::identity::Identity;
 use crate::stamps::FileStamps;
 use crate::stream::Stream;
-use crate::verify::TrustStore;
 use rustls::server::{ClientHello, NoServerSessionStorage, ServerSessionMemoryCache, WebPkiClientVerifier};
 use rustls::{ClientConfig, ServerConfig, version};
 use std::io;

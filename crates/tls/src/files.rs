@@ -1,6 +1,6 @@
 //! Reads certificates and keys from PEM and DER files, and recognises the formats that need a conversion.
 
-use crate::{remedy, x509};
+use crate::certificate::{remedy, x509};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::fmt::Display;

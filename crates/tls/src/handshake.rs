@@ -128,7 +128,7 @@ async fn reject_hello(mut tcp: TcpStream, error: rustls::Error, mut alert: Accep
 async fn close_after_alert(mut tcp: TcpStream, error: rustls::Error) -> io::Error {
     let _ = tcp.shutdown().await;
     let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut tcp, &mut tokio::io::sink())).await;
-    io::Error::new(io::ErrorKind::InvalidData, crate::verify::explained(error))
+    io::Error::new(io::ErrorKind::InvalidData, crate::certificate::verify::explained(error))
 }
 
 async fn receive(

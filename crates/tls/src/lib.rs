@@ -5,31 +5,25 @@
 //!
 //! Left out: whether a port requires TLS, and when files are read again. The caller decides that.
 
-mod authority;
+mod certificate;
 mod cipher_list;
 mod clients;
-mod expiry;
 mod files;
-mod fitness;
 mod handshake;
-mod identity;
 mod peers;
-mod remedy;
 mod secret;
 mod stamps;
 mod stream;
 pub mod text;
-mod verify;
-mod x509;
 
-pub use authority::{Authority, Issued};
+pub use certificate::authority::{Authority, Issued};
+pub use certificate::expiry::{CertificateRole, CertificateState, CertificateStatus};
+pub use certificate::fitness::CertificateNeed;
+pub use certificate::remedy::CertificateRemedy;
 pub use clients::{Acceptor, AcceptorConfig, ClientProof, Dialer};
-pub use expiry::{CertificateRole, CertificateState, CertificateStatus};
 pub use files::TlsError;
-pub use fitness::CertificateNeed;
 pub use handshake::begins_handshake;
 pub use peers::{PeerFiles, PeerTls};
-pub use remedy::CertificateRemedy;
 pub use secret::{Rotation, Secrets};
 pub use stamps::FileStamps;
 pub use stream::{Parked, ReadHalf, Stream, WriteHalf};

@@ -2,15 +2,15 @@
 //!
 //! Contract: connections without TLS are tolerated until [`PeerTls::require`] is called. That call also ends the open ones.
 
-use crate::expiry::{CertificateStatus, Expiries};
+use crate::certificate::expiry::{CertificateStatus, Expiries};
+use crate::certificate::fitness::{CertificateNeed, Fitness};
+use crate::certificate::identity::Identity;
+use crate::certificate::verify::TrustStore;
 use crate::files::TlsError;
-use crate::fitness::{CertificateNeed, Fitness};
 use crate::handshake::{self, OF_PEERS};
-use crate::identity::Identity;
 use crate::secret::{PEER_NAME, Secrets};
 use crate::stamps::FileStamps;
 use crate::stream::Stream;
-use crate::verify::TrustStore;
 use parking_lot::RwLock;
 use rustls::client::Resumption;
 use rustls::version::TLS13;

@@ -3,9 +3,9 @@
 //! Its file has one secret as 64 hex digits, and a second line during a rotation. A server signs its certificate with the first and trusts
 //! both. These certificates do not expire, so a wrong clock does no harm. The derivation is frozen: servers of all versions must agree on it.
 
+use crate::certificate::identity::Identity;
+use crate::certificate::verify::TrustStore;
 use crate::files::{self, TlsError};
-use crate::identity::Identity;
-use crate::verify::TrustStore;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, PKCS_ED25519};
 use ring::hkdf;
 use rustls::pki_types::PrivatePkcs8KeyDer;

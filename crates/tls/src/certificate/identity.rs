@@ -1,8 +1,8 @@
 //! A certificate chain with its private key.
 
+use crate::certificate::remedy::{self, CertificateRemedy, SUPPORTED_KEYS};
+use crate::certificate::x509::{self, Fields};
 use crate::files::{self, TlsError};
-use crate::remedy::{self, CertificateRemedy, SUPPORTED_KEYS};
-use crate::x509::{self, Fields};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};

@@ -5,9 +5,9 @@
 //! nothing new, since the holder of that key can issue any certificate. Validity period, purpose, host name and
 //! possession of the key are still checked.
 
+use crate::certificate::remedy::{self, SUPPORTED_KEYS};
+use crate::certificate::x509::{self, Fields};
 use crate::files::{self, TlsError};
-use crate::remedy::{self, SUPPORTED_KEYS};
-use crate::x509::{self, Fields};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};

@@ -1,9 +1,9 @@
 //! The validity periods of loaded certificates. The caller supplies the time.
 
-use crate::identity::Identity;
-use crate::remedy::{self, CertificateRemedy};
-use crate::verify::TrustStore;
-use crate::x509::{self, Fields};
+use crate::certificate::identity::Identity;
+use crate::certificate::remedy::{self, CertificateRemedy};
+use crate::certificate::verify::TrustStore;
+use crate::certificate::x509::{self, Fields};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Whether a server's own certificate has what a verifying client or peer demands.
 
-use crate::verify::TrustStore;
-use crate::x509;
+use crate::certificate::verify::TrustStore;
+use crate::certificate::x509;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use std::fmt;
