@@ -4,7 +4,7 @@ use super::{Command, Work, key, keys, number, read, work, write};
 use crate::command::Across;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
-    error::until_zero,
+    reply::error::until_zero,
     value::{
         Data, Encoding, MAX_STRING_BYTES,
         bits::{self, Field, Operation, Overflow},

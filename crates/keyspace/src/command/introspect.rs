@@ -6,9 +6,8 @@ use super::{
     usage::{self, Argument, Kind},
 };
 use crate::{
-    Args, Error, Outcome, Sink,
-    error::{QUOTED_BYTES, first, until_zero},
-    glob,
+    Args, Error, Outcome, Sink, glob,
+    reply::error::{QUOTED_BYTES, first, until_zero},
 };
 
 /// Answers `COMMAND [COUNT|INFO|DOCS|GETKEYS|GETKEYSANDFLAGS|LIST|HELP …]` about the commands of a table. The arity has been checked.

@@ -13,6 +13,7 @@ mod deadlines;
 pub(crate) mod eviction;
 mod function_name;
 pub(crate) mod hot_keys;
+pub(crate) mod import_scope;
 pub(crate) mod journal;
 pub(crate) mod key_sizes;
 pub(crate) mod labels;

@@ -17,7 +17,7 @@ pub(crate) mod staging;
 use crate::{
     Clients, Command, Flags, Keyspace, Slot, Totals,
     keyspace::{checksum::Change, totals::Tally},
-    pinned::{homed_at, homed_in},
+    slot::pinned::{homed_at, homed_in},
     value::Rules,
 };
 

@@ -17,9 +17,8 @@ use crate::{
     command::work,
     copies::Mutation,
     keyspace::{scripts::Scripts, table::NewRecord},
-    lookup,
-    pinned::homed_in,
-    read_number,
+    lookup, read_number,
+    slot::pinned::homed_in,
     snapshot::chunks::{Chunks, extend_text, read_text},
     value::{Builder, Encoding, NewValue},
 };

@@ -7,7 +7,7 @@ use crate::value::collect_within;
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::{Command, partial_sort::sort_first, work::SHORT},
-    error::until_zero,
+    reply::error::until_zero,
     slot::{hash_tag, slot_of},
     value::{
         Encoding, Member, Rules, ValueRef, big_endian, double, list, list_encoding,

@@ -5,9 +5,8 @@
 
 use super::{Command, Run, Work, key, number};
 use crate::{
-    Args, Error, Outcome, Reader, Record, Sink, Writer,
-    error::until_zero,
-    rdb,
+    Args, Error, Outcome, Reader, Record, Sink, Writer, rdb,
+    reply::error::until_zero,
     slot::hash_tag,
     value::{Rules, ValueRef, double},
 };

@@ -7,7 +7,7 @@ use crate::command::options::{Keyword, apply_all, assign, keyword};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
-    error::until_zero,
+    reply::error::until_zero,
     value::{Scored, ValueRef, double, sorted_set},
 };
 use std::ops::Range;

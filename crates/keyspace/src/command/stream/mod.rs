@@ -20,8 +20,8 @@ use crate::command::{Across, Merge};
 use crate::{
     Args, Error, Feature, FeatureLevel, Outcome, Reader, Record, Sink, Writer,
     argv::ArgVec,
-    error::until_zero,
     keyspace::checksum::UNANNOUNCED,
+    reply::error::until_zero,
     value::{
         Encoding,
         stream::{self, Entry, Id, Kept, Stream},

@@ -4,7 +4,7 @@ use super::exact_id;
 use super::idempotency::IdempotencyOption;
 use crate::command::number;
 use crate::command::options::{Keyword, apply_all, apply_leading, assign, keyword, require};
-use crate::error::until_zero;
+use crate::reply::error::until_zero;
 use crate::value::Rules;
 use crate::value::stream::{Id, Kept, ReferencePolicy, Stream};
 use crate::{Args, Error, Outcome};

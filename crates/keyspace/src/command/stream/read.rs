@@ -7,8 +7,8 @@ use crate::argv::lowercase;
 use crate::{
     ArgVec, Args, Error, FEATURE_LEVEL, Feature, FeatureLevel, Outcome, Reader, Sink, Writer,
     command::number,
-    error::until_zero,
     keyspace::waiters::Condition,
+    reply::error::until_zero,
     value::stream::PENDING_CHARGE,
     value::stream::{Entries, Group, Id, Pending, Stream},
 };

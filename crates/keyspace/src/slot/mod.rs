@@ -1,6 +1,8 @@
 //! Hash slots of Redis Cluster: CRC16 (XMODEM) of the key or of its hash tag, modulo 16384.
 //! Source: the Redis Cluster specification, "Key distribution model".
 
+pub(crate) mod pinned;
+
 use std::fmt;
 
 /// Number of hash slots in every cluster.

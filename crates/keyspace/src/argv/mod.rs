@@ -3,6 +3,8 @@
 //! A packed command is `argc`, then the length and the bytes of each argument. Numbers are unsigned LEB128.
 //! The log holds each command in this form, so the form is frozen.
 
+pub(crate) mod append;
+
 use smallvec::SmallVec;
 use std::fmt;
 
