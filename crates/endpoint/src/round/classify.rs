@@ -6,35 +6,11 @@ use super::job::JobKind;
 use super::{CROSS_SLOT, split};
 use crate::Routes;
 use kvorum_cluster::{CrossSlot, Mode, ShardId};
-use kvorum_keyspace::command::routed;
-use kvorum_keyspace::{Args, Command, Error, Flags, SLOTS, Slot, cross_slot, other_database, slot_of};
+use kvorum_keyspace::command::{KeySlots, routed};
+use kvorum_keyspace::{Args, Command, Error, Flags, SLOTS, Slot, cross_slot, other_database};
 
 /// The slot of commands without keys.
 pub(super) const KEYLESS_SLOT: Slot = Slot::new(0).expect("0 is a slot");
-
-/// The slots of some keys.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum KeySlots {
-    None,
-    One(Slot),
-    Several,
-}
-
-impl KeySlots {
-    pub(super) fn of(command: &Command, args: Args<'_>) -> KeySlots {
-        let mut slots = KeySlots::None;
-        command.for_each_key(args, &mut |key| slots = slots.with(key));
-        slots
-    }
-
-    pub(super) fn with(self, key: &[u8]) -> KeySlots {
-        match self {
-            KeySlots::None => KeySlots::One(slot_of(key)),
-            KeySlots::One(slot) if slot == slot_of(key) => self,
-            _ => KeySlots::Several,
-        }
-    }
-}
 
 /// Whether a command gets [`CROSS_SLOT`] in cluster mode while `cross-slot` is off, whichever shards own its slots.
 pub fn crosses_slots(command: &Command, db: u16, args: Args<'_>, in_multi: bool) -> bool {

@@ -44,25 +44,35 @@ pub enum Merge {
     Streams,
 }
 
-/// The slots of a command's keys.
+/// The slots of some keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Spread {
-    NoKeys,
+pub enum KeySlots {
+    /// There are no keys.
+    None,
+    /// All keys have this slot.
     One(Slot),
+    /// The keys have different slots.
     Several,
 }
 
-impl Spread {
-    pub(crate) fn of(command: &Command, args: Args<'_>) -> Spread {
-        let mut spread = Spread::NoKeys;
-        command.for_each_key(args, &mut |key| {
-            spread = match spread {
-                Spread::NoKeys => Spread::One(slot_of(key)),
-                Spread::One(slot) if slot == slot_of(key) => spread,
-                _ => Spread::Several,
-            };
-        });
-        spread
+impl KeySlots {
+    /// The slots of a command's keys.
+    #[inline]
+    pub fn of(command: &Command, args: Args<'_>) -> KeySlots {
+        let mut slots = KeySlots::None;
+        command.for_each_key(args, &mut |key| slots = slots.with(key));
+        slots
+    }
+
+    /// The slots of these keys and one more.
+    #[inline]
+    #[must_use]
+    pub fn with(self, key: &[u8]) -> KeySlots {
+        match self {
+            KeySlots::None => KeySlots::One(slot_of(key)),
+            KeySlots::One(slot) if slot == slot_of(key) => self,
+            _ => KeySlots::Several,
+        }
     }
 }
 
@@ -76,7 +86,7 @@ pub fn rejection(command: &Command, error: Error, crosses_slots: bool) -> Error 
 pub fn needs_coordinator(command: &Command, args: Args<'_>) -> bool {
     if command.flags.has(Flags::SORTS) {
         let is_spread =
-            || super::generic::reads_patterns(args) && Spread::of(command, args) == Spread::Several;
+            || super::generic::reads_patterns(args) && KeySlots::of(command, args) == KeySlots::Several;
         return command.refusal_in_cluster(args, 0, DATABASES).is_some() || is_spread();
     }
     command.flags.has(Flags::ALL_KEYS) && !command.flushes_all_databases()
@@ -108,6 +118,6 @@ pub fn check(command: &Command, args: Args<'_>) -> Outcome {
         || command.routes_without_keys()
         || changes_scripts
         || hides_keys
-        || command.across == Across::Never && Spread::of(command, args) == Spread::Several;
+        || command.across == Across::Never && KeySlots::of(command, args) == KeySlots::Several;
     if is_unsupported { Err(unsupported(command)) } else { Ok(()) }
 }

@@ -43,7 +43,7 @@ pub(crate) mod value_transfer;
 pub mod work;
 
 use crate::{Args, BASE_LEVEL, Error, Feature, Outcome, Reader, Sink, Writer};
-pub use across::{Across, Merge};
+pub use across::{Across, KeySlots, Merge};
 pub use flags::Flags;
 pub use key_spec::{Begin, Find, KeySpec, key, keys};
 use key_spec::{counted, unknown};

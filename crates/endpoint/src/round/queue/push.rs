@@ -2,7 +2,7 @@
 
 use super::span::Span;
 use super::{LARGE_BYTES, Part, Queue, Request, State};
-use crate::round::classify::{self, KEYLESS_SLOT, KeySlots};
+use crate::round::classify::{self, KEYLESS_SLOT};
 use crate::round::job::JobKind;
 use crate::round::reply::{CROSS_SLOT, Reply};
 use crate::round::split::{Layout, Merge};
@@ -10,7 +10,7 @@ use crate::script_routes::{ScriptCall, ScriptRoute};
 use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Routes, Scope};
 use kvorum_cluster::{CrossSlot, Mode, ShardId};
 use kvorum_keyspace::command::transaction::{self, Transaction};
-use kvorum_keyspace::command::{blocking, routed};
+use kvorum_keyspace::command::{KeySlots, blocking, routed};
 use kvorum_keyspace::{Args, Command, Error, Flags, Slot, cross_slot, home_slot, slot_of};
 use std::sync::Arc;
 

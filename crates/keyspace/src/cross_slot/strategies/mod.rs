@@ -11,9 +11,8 @@ use super::caller::{Caller, ROUND_BYTES, Unread};
 use super::copies::Copies;
 use super::recording::{self, Item};
 use super::{needs_coordinator, refusals};
-use crate::command::across::Spread;
 use crate::command::remote::ReplyUse;
-use crate::command::{Across, Merge};
+use crate::command::{Across, KeySlots, Merge};
 use crate::{Args, Command, Context, Flags, KeyMisses, Sink, Slot};
 use by_key::Merger;
 use key_args::KeyArgs;
@@ -53,15 +52,15 @@ pub(super) fn plan(
     if command.flags.has(Flags::RUNS_SCRIPT) || needs_coordinator(command, args) {
         return None;
     }
-    let slot = match (Spread::of(command, args), command.across) {
-        (Spread::NoKeys, _) => Slot::FIRST,
-        (Spread::One(slot), _) => slot,
-        (Spread::Several, Across::EachKey(merge)) => {
+    let slot = match (KeySlots::of(command, args), command.across) {
+        (KeySlots::None, _) => Slot::FIRST,
+        (KeySlots::One(slot), _) => slot,
+        (KeySlots::Several, Across::EachKey(merge)) => {
             let keys = KeyArgs::of(command, args).filter(|keys| keys.call_bytes() < ROUND_BYTES)?;
             calls.extend((0..keys.len()).map(|index| keys.call(caller, options, &[index])));
             return Some(Plan::Merged(merge, keys.len()));
         }
-        (Spread::Several, _) => return None,
+        (KeySlots::Several, _) => return None,
     };
     calls.push(caller.call(slot, options, args));
     Some(Plan::OneCall)
