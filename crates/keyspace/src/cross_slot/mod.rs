@@ -10,6 +10,7 @@ mod call;
 mod caller;
 mod copies;
 mod epoch;
+mod key_args;
 mod memory;
 mod mirror;
 mod overlay;

@@ -1,10 +1,10 @@
 //! Commands that do the same for each of their keys.
 
-use super::key_args::KeyArgs;
 use super::run_without_keys;
 use crate::command::Merge;
 use crate::cross_slot::call::{Fault, Options, Reply, replay};
 use crate::cross_slot::caller::Caller;
+use crate::cross_slot::key_args::KeyArgs;
 use crate::cross_slot::recording::Item;
 use crate::{Args, Command, Error, NullSink, Sink};
 

@@ -3,19 +3,18 @@
 mod all_keys;
 mod by_key;
 mod elements;
-mod key_args;
 mod values;
 
 use super::call::{Call, Fault, Options, Reply};
 use super::caller::{Caller, ROUND_BYTES, Unread};
 use super::copies::Copies;
+use super::key_args::KeyArgs;
 use super::recording::{self, Item};
 use super::{needs_coordinator, refusals};
 use crate::command::remote::ReplyUse;
 use crate::command::{Across, KeySlots, Merge};
 use crate::{Args, Command, Context, Flags, KeyMisses, Sink, Slot};
 use by_key::Merger;
-use key_args::KeyArgs;
 
 /// How the replies of a command's calls become its own.
 #[derive(Clone, Copy, Debug)]
