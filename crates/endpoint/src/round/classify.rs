@@ -17,7 +17,7 @@ pub fn crosses_slots(command: &Command, db: u16, args: Args<'_>, in_multi: bool)
     db == 0
         && !command.flags.has(Flags::PUBSUB)
         && KeySlots::of(command, args) == KeySlots::Several
-        && (in_multi || split::Layout::of(command, args).is_none())
+        && (in_multi || !split::is_splittable(command, args))
 }
 
 /// Whether a command inside a transaction or script reaches another database than `db`.

@@ -4,10 +4,9 @@
 
 use super::Shards;
 use super::reply::{self, Reply};
-use kvorum_keyspace::command::integer;
-use kvorum_keyspace::{Args, Command, Error, Flags, SLOTS, Slot, slot_of};
+use kvorum_keyspace::cross_slot::KeyArgs;
+use kvorum_keyspace::{Args, Command, Error, Flags, SLOTS, Slot};
 use kvorum_resp::BufferMeter;
-use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -16,12 +15,59 @@ const SPLIT_ATTEMPTS: u8 = 2;
 /// A leader's clock may run faster than this one by one part in so many.
 const CLOCK_RATE_MARGIN: u32 = 8;
 
-/// Where a command that may be split has its keys.
-pub(super) struct Layout {
-    /// The keys with their values. A count may precede them, and options or a JSON path may follow.
-    items: Range<usize>,
-    /// Arguments per key.
-    step: usize,
+/// Whether a command with keys in several slots may run as one part for each slot.
+pub(super) fn is_splittable(command: &Command, args: Args<'_>) -> bool {
+    let is_condition = |option: &&[u8]| {
+        option
+            .get(..2)
+            .is_some_and(|start| start.eq_ignore_ascii_case(b"nx") || start.eq_ignore_ascii_case(b"xx"))
+    };
+    match command.name {
+        "mget" | "mset" | "del" | "unlink" | "exists" | "touch" | "json.mget" | "json.mset" => true,
+        // NX and XX concern all keys, so no part could decide them alone.
+        "msetex" => KeyArgs::of(command, args).is_some_and(|keys| !keys.tail().iter().any(is_condition)),
+        _ => false,
+    }
+}
+
+/// Calls `part` with the command for each slot. Keys of one slot keep their order, duplicates included.
+///
+/// The command is WATCH or [splittable](is_splittable).
+pub(super) fn by_slot(
+    command: &Command,
+    args: Args<'_>,
+    mut part: impl FnMut(Slot, Args<'_>),
+) -> Result<Merge, Error> {
+    /// Each part repeats the options, so their size is limited. Valid ones are much shorter.
+    const MAX_OPTION_BYTES: usize = 256;
+    /// A JSON path can be long, so its copies in all parts share a limit.
+    const MAX_REPEATED_BYTES: usize = MAX_OPTION_BYTES * SLOTS as usize;
+    let keys = KeyArgs::of(command, args).ok_or_else(|| Error::wrong_arity(command.name))?;
+    let option_bytes: usize = keys.tail().iter().map(|option| 1 + option.len()).sum();
+    if command.name == "msetex" && option_bytes > MAX_OPTION_BYTES {
+        return Err(Error::SYNTAX);
+    }
+    let positions = keys.by_slot();
+    let groups = || positions.chunk_by(|a, b| a.slot == b.slot);
+    if option_bytes > MAX_OPTION_BYTES && option_bytes > MAX_REPEATED_BYTES / groups().count().max(1) {
+        return Err(Error::new("ERR the path length times the number of slots exceeds 4 MiB"));
+    }
+    let mut merge = match command.name {
+        "mget" | "json.mget" => Merge::Interleave(vec![0; positions.len()]),
+        "mset" | "msetex" => Merge::Same,
+        "json.mset" => Merge::AllOk,
+        _ if command.flags.has(Flags::WATCHES) => Merge::Same,
+        _ => Merge::Sum,
+    };
+    for (number, group) in (0..).zip(groups()) {
+        if let Merge::Interleave(sources) = &mut merge {
+            for key in group {
+                sources[key.index] = number;
+            }
+        }
+        keys.with_subset(group, |args| part(group[0].slot, args));
+    }
+    Ok(merge)
 }
 
 /// How the replies to the parts of a command become one.
@@ -74,83 +120,6 @@ impl SplitRead {
         self.failed_attempts += u8::from(self.started.take().is_some());
         self.is_disturbed = false;
         self.failed_attempts < SPLIT_ATTEMPTS
-    }
-}
-
-impl Layout {
-    /// `None` for a command that must run as a whole.
-    pub(super) fn of(command: &Command, args: Args<'_>) -> Option<Layout> {
-        match command.name {
-            "mget" | "del" | "unlink" | "exists" | "touch" => Some(Layout { items: 1..args.len(), step: 1 }),
-            "mset" => Some(Layout { items: 1..args.len(), step: 2 }),
-            "json.mget" => Some(Layout { items: 1..args.len() - 1, step: 1 }),
-            "json.mset" => Some(Layout { items: 1..args.len(), step: 3 }),
-            "msetex" => {
-                let keys = usize::try_from(integer(args[1]).ok()?).ok()?;
-                let end = keys.checked_add(1)?.checked_mul(2)?;
-                let is_condition = |option: &&[u8]| {
-                    option.get(..2).is_some_and(|start| {
-                        [b"nx", b"xx"].iter().any(|word| start.eq_ignore_ascii_case(*word))
-                    })
-                };
-                (!args.get(end..)?.iter().any(is_condition)).then_some(Layout { items: 2..end, step: 2 })
-            }
-            _ => None,
-        }
-    }
-
-    /// For WATCH, which is split only while `cross-slot` is on.
-    pub(super) fn of_watch(command: &Command, args: Args<'_>) -> Option<Layout> {
-        command.flags.has(Flags::WATCHES).then_some(Layout { items: 1..args.len(), step: 1 })
-    }
-
-    /// Calls `part` with the command for each slot. Keys of one slot keep their order, duplicates included.
-    pub(super) fn split(
-        &self,
-        command: &Command,
-        args: Args<'_>,
-        mut part: impl FnMut(Slot, Args<'_>),
-    ) -> Result<Merge, Error> {
-        /// Each part repeats the options, so their size is limited. Valid ones are much shorter.
-        const MAX_OPTION_BYTES: usize = 256;
-        /// A JSON path can be long, so its copies in all parts share a limit.
-        const MAX_REPEATED_BYTES: usize = MAX_OPTION_BYTES * SLOTS as usize;
-        if !self.items.len().is_multiple_of(self.step) {
-            return Err(Error::wrong_arity(command.name));
-        }
-        let options = &args[self.items.end..];
-        let option_bytes: usize = options.iter().map(|option| 1 + option.len()).sum();
-        if command.name == "msetex" && option_bytes > MAX_OPTION_BYTES {
-            return Err(Error::SYNTAX);
-        }
-        let mut keys: Vec<(Slot, usize)> =
-            self.items.clone().step_by(self.step).map(|at| (slot_of(args[at]), at)).collect();
-        keys.sort_unstable();
-        let groups = || keys.chunk_by(|a, b| a.0 == b.0);
-        if option_bytes > MAX_OPTION_BYTES && option_bytes > MAX_REPEATED_BYTES / groups().count().max(1) {
-            return Err(Error::new("ERR the path length times the number of slots exceeds 4 MiB"));
-        }
-        let mut merge = match command.name {
-            "mget" | "json.mget" => Merge::Interleave(vec![0; keys.len()]),
-            "mset" | "msetex" => Merge::Same,
-            "json.mset" => Merge::AllOk,
-            _ if command.flags.has(Flags::WATCHES) => Merge::Same,
-            _ => Merge::Sum,
-        };
-        for (number, group) in (0..).zip(groups()) {
-            let mut digits = itoa::Buffer::new();
-            let head = [args[0], digits.format(group.len()).as_bytes()];
-            let mut own = kvorum_keyspace::ArgVec::from(&head[..self.items.start]);
-            for &(_, at) in group {
-                own.extend(&args[at..at + self.step]);
-                if let Merge::Interleave(sources) = &mut merge {
-                    sources[at - self.items.start] = number;
-                }
-            }
-            own.extend(options);
-            part(group[0].0, &own);
-        }
-        Ok(merge)
     }
 }
 

@@ -97,7 +97,8 @@ impl KeySpec {
         })
     }
 
-    fn range(&self, args: Args<'_>) -> Option<(Range<usize>, u8)> {
+    /// The arguments from the first key to the last, and the distance between keys.
+    pub(crate) fn range(&self, args: Args<'_>) -> Option<(Range<usize>, u8)> {
         let first = match self.begin {
             Begin::Index(index) => usize::from(index),
             Begin::Keyword { word, from } => position(args, word, from)? + 1,

@@ -23,6 +23,7 @@ pub use crate::command::across::{check, needs_coordinator, rejection};
 use crate::{Args, Command, Error, Sink, Slot, Supervisor};
 pub use call::{ANSWER_BYTES, Answer, CALL_BYTES, Call};
 pub use epoch::run;
+pub use key_args::{KeyArgs, KeyPosition};
 pub use memory::{Account, Held};
 pub use overlay::{Overlay, RoundAnswers, RoundTerms};
 use std::ops::RangeInclusive;

@@ -5,7 +5,7 @@ use super::{LARGE_BYTES, Part, Queue, Request, State};
 use crate::round::classify::{self, KEYLESS_SLOT};
 use crate::round::job::JobKind;
 use crate::round::reply::{CROSS_SLOT, Reply};
-use crate::round::split::{Layout, Merge};
+use crate::round::split::{self, Merge};
 use crate::script_routes::{ScriptCall, ScriptRoute};
 use crate::{MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Routes, Scope};
 use kvorum_cluster::{CrossSlot, Mode, ShardId};
@@ -48,9 +48,10 @@ impl Queue {
                 cross_slot::check(command, args)?;
                 return self.push_across_slots(command, args);
             }
-            KeySlots::Several => {
-                return self.push_split(&Layout::of(command, args).ok_or(CROSS_SLOT)?, command, args);
+            KeySlots::Several if split::is_splittable(command, args) => {
+                return self.push_split(command, args);
             }
+            KeySlots::Several => return Err(CROSS_SLOT),
             KeySlots::None => match (self.options.keyless_shard, JobKind::of(command)) {
                 (shard, Some(kind)) => {
                     part.state = State::NeedsJob(shard.map_or(kind, JobKind::OnShard));
@@ -74,12 +75,9 @@ impl Queue {
     #[inline(never)]
     fn push_across_slots(&mut self, command: &'static Command, args: Args<'_>) -> Result<Merge, Error> {
         let is_atomic = self.has_prepared_rounds || self.cross_slot() == CrossSlot::Atomic;
-        let layout = Layout::of(command, args);
-        if let Some(layout) = Layout::of_watch(command, args)
-            .as_ref()
-            .or(layout.as_ref().filter(|_| command.is_write() && !is_atomic))
-        {
-            return self.push_split(layout, command, args);
+        let is_splittable = split::is_splittable(command, args);
+        if command.flags.has(Flags::WATCHES) || is_splittable && command.is_write() && !is_atomic {
+            return self.push_split(command, args);
         }
         let mut span = Span::of(command, args, std::iter::empty());
         span.needs_coordinator = cross_slot::needs_coordinator(command, args);
@@ -94,9 +92,8 @@ impl Queue {
         } else {
             !is_atomic
         };
-        if let Some(layout) = layout.filter(|_| is_split && target.is_none_or(|target| target.is_coordinator))
-        {
-            merge = self.push_split(&layout, command, args)?;
+        if is_splittable && is_split && target.is_none_or(|target| target.is_coordinator) {
+            merge = self.push_split(command, args)?;
             if !self.has_prepared_rounds {
                 merge = merge.validated();
             }
@@ -116,15 +113,10 @@ impl Queue {
     }
 
     /// Adds one part for each slot of a command in database 0.
-    fn push_split(
-        &mut self,
-        layout: &Layout,
-        command: &'static Command,
-        args: Args<'_>,
-    ) -> Result<Merge, Error> {
+    fn push_split(&mut self, command: &'static Command, args: Args<'_>) -> Result<Merge, Error> {
         let needs_wave = !fits_round(command, args);
         self.has_split |= !command.flags.has(Flags::WATCHES);
-        layout.split(command, args, |slot, args| {
+        split::by_slot(command, args, |slot, args| {
             self.push_part(Part { needs_wave, ..Part::default() }, command, 0, args, Some(slot));
         })
     }

@@ -79,7 +79,7 @@ pub(super) fn each_key(
     let mut merger = Merger::new(merge);
     caller.exchange_each(
         keys.len(),
-        |caller, index| keys.call(caller, options, &[index]),
+        |caller, index| keys.call(caller, options, &[keys.position(index)]),
         |reply| merger.add(reply),
     )?;
     Ok(merger)
@@ -92,8 +92,9 @@ fn try_each_key(
     options: Options,
 ) -> Result<Option<Reply>, Fault> {
     let mut zero = None;
-    let call =
-        |caller: &mut Caller<'_>, index: usize| keys.call(caller, options | Options::DRY_RUN, &[index]);
+    let call = |caller: &mut Caller<'_>, index: usize| {
+        keys.call(caller, options | Options::DRY_RUN, &[keys.position(index)])
+    };
     caller.exchange_each(keys.len(), call, |reply| {
         if zero.is_none() && reply.first()? == Item::Int(0) {
             zero = Some(reply);
@@ -110,16 +111,15 @@ pub(super) fn all_or_none(
     options: Options,
     out: &mut dyn Sink,
 ) -> Result<(), Fault> {
-    /// An index, and its slot while they are sorted.
+    /// The size of a `KeyPosition`.
     const INDEX_BYTES: usize = 16;
     if let Some(zero) = try_each_key(keys, caller, options)? {
         return zero.replay(out);
     }
     // A key that is named twice must be in one call.
     let _held = caller.terms.memory.hold(keys.len() * INDEX_BYTES)?;
-    let mut indexes: Vec<usize> = (0..keys.len()).collect();
-    indexes.sort_by_cached_key(|index| keys.slot(*index));
-    let slots: Vec<&[usize]> = indexes.chunk_by(|a, b| keys.slot(*a) == keys.slot(*b)).collect();
+    let positions = keys.by_slot();
+    let slots: Vec<_> = positions.chunk_by(|a, b| a.slot == b.slot).collect();
     let mut result = None;
     let call = |caller: &mut Caller<'_>, index: usize| keys.call(caller, options, slots[index]);
     caller.exchange_each(slots.len(), call, |reply| {

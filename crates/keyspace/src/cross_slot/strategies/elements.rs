@@ -22,7 +22,7 @@ pub(super) fn pop(
     };
     for (index, found) in caller.exchange(keys.len(), probe)?.iter().enumerate() {
         if found.first()? != Item::Int(0) {
-            let call = keys.call(caller, options, &[index]);
+            let call = keys.call(caller, options, &[keys.position(index)]);
             let [reply] = caller.exchange_all([call])?;
             return reply.replay(out);
         }

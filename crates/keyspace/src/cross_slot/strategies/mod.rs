@@ -56,7 +56,7 @@ pub(super) fn plan(
         (KeySlots::One(slot), _) => slot,
         (KeySlots::Several, Across::EachKey(merge)) => {
             let keys = KeyArgs::of(command, args).filter(|keys| keys.call_bytes() < ROUND_BYTES)?;
-            calls.extend((0..keys.len()).map(|index| keys.call(caller, options, &[index])));
+            calls.extend((0..keys.len()).map(|index| keys.call(caller, options, &[keys.position(index)])));
             return Some(Plan::Merged(merge, keys.len()));
         }
         (KeySlots::Several, _) => return None,
