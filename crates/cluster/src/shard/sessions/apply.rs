@@ -8,15 +8,23 @@ use kvorum_keyspace::{Clients, Sink};
 pub(crate) struct RunningBatch {
     tag: BatchTag,
     parts_left: u64,
-    is_rejected: bool,
-    /// Its remaining commands do not run, because its replies are too large.
-    is_cut: bool,
-    /// It has ended with [`SessionPart::End`].
-    is_short: bool,
+    state: BatchState,
     has_written: bool,
     meter: Option<ReplyMeter>,
     /// The last waiter before the batch, if it has one part. Only such a batch can complete later.
     last_waiter: Option<u64>,
+}
+
+/// Whether the parts of a batch still run. The first reason to stop counts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BatchState {
+    Running,
+    /// It was not admitted, so none of its parts run.
+    Rejected,
+    /// Its remaining commands do not run, because its replies are too large.
+    Cut,
+    /// It has ended with [`SessionPart::End`].
+    EndedEarly,
 }
 
 /// How a batch has ended.
@@ -85,13 +93,11 @@ impl ShardMachine {
                 if self.is_in_run {
                     observer.batch_is_run();
                 }
-                let last_waiter = (parts == 1).then(|| self.keyspace.last_waiter());
+                let last_waiter = if parts == 1 { Some(self.keyspace.last_waiter()) } else { None };
                 *batch = Some(RunningBatch {
                     tag,
                     parts_left: parts,
-                    is_rejected: admission.is_err(),
-                    is_cut: false,
-                    is_short: false,
+                    state: if admission.is_ok() { BatchState::Running } else { BatchState::Rejected },
                     has_written: false,
                     meter: options.is_metered.then(|| ReplyMeter::new(tag.is_resp3)),
                     last_waiter,
@@ -116,9 +122,12 @@ impl ShardMachine {
         batch: &mut RunningBatch,
         part: &Part<'_>,
     ) -> Result<bool, EntryError> {
-        batch.is_cut |= batch.meter.as_ref().is_some_and(|meter| meter.bytes() >= BATCH_REPLY_BYTES);
+        let is_full = batch.meter.as_ref().is_some_and(|meter| meter.bytes() >= BATCH_REPLY_BYTES);
+        if is_full && batch.state == BatchState::Running {
+            batch.state = BatchState::Cut;
+        }
         batch.parts_left -= 1;
-        let is_skipped = batch.is_rejected || batch.is_cut;
+        let is_skipped = matches!(batch.state, BatchState::Rejected | BatchState::Cut);
         match part {
             Part::Assembled { total, .. } if is_skipped => {
                 self.assembly.take_if(|assembly| assembly.total() == *total);
@@ -128,7 +137,9 @@ impl ShardMachine {
             }
             Part::Session(SessionPart::Read { .. } | SessionPart::Reply(_)) => {}
             Part::Session(SessionPart::End) => {
-                batch.is_short = true;
+                if !is_skipped {
+                    batch.state = BatchState::EndedEarly;
+                }
                 batch.parts_left = 0;
             }
             _ => return Err(EntryError::MalformedBatch),
@@ -143,7 +154,10 @@ impl ShardMachine {
         batch: &mut Option<RunningBatch>,
         observer: &mut dyn ApplyObserver,
     ) {
-        let Some(ended) = batch.take_if(|it| it.parts_left == 0).filter(|it| !it.is_rejected) else { return };
+        let Some(ended) = batch.take_if(|it| it.parts_left == 0) else { return };
+        if ended.state == BatchState::Rejected {
+            return;
+        }
         if std::mem::take(&mut self.is_in_run) {
             self.sessions.mark_late(ended.tag);
             return observer.batch_ends(ended.tag, BatchEnd::Complete);
@@ -153,10 +167,10 @@ impl ShardMachine {
             BatchEnd::Blocked
         } else {
             // Reads alone can run again, so their replies cannot be lost.
-            if ended.has_written || !(ended.is_cut || ended.is_short) {
+            if ended.has_written || ended.state == BatchState::Running {
                 self.sessions.mark(ended.tag);
             }
-            if ended.is_cut { BatchEnd::Cut } else { BatchEnd::Complete }
+            if ended.state == BatchState::Cut { BatchEnd::Cut } else { BatchEnd::Complete }
         };
         observer.batch_ends(ended.tag, end);
     }
