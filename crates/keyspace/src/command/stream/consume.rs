@@ -3,7 +3,7 @@
 use super::{
     change, end_id, exact_id, no_group, of_record, reply_entry, reply_id, reply_items, see_consumer, start_id,
 };
-use crate::command::options::{Keyword, apply_leading, assign, keyword};
+use crate::command::options::{Keyword, apply_all, apply_leading, assign, keyword, require};
 use crate::{
     Args, Error, Outcome, Reader, Sink, Writer,
     command::number,
@@ -175,31 +175,35 @@ fn claim_one(group: &mut Group, entries: &Entries, claim: &Claim<'_>, id: Id, is
     }
 }
 
+/// The options of XAUTOCLAIM.
+struct AutoclaimOptions {
+    count: usize,
+    only_ids: bool,
+}
+
+impl<'a> AutoclaimOptions {
+    const KEYWORDS: &'a [Keyword<'a, Self>] =
+        &[keyword("count", 1, Self::set_count), keyword("justid", 0, |it, _| assign(&mut it.only_ids, true))];
+
+    fn parse(args: Args<'a>) -> Result<AutoclaimOptions, Error> {
+        apply_all(Self::KEYWORDS, AutoclaimOptions { count: 100, only_ids: false }, args)
+    }
+
+    fn set_count(&mut self, values: Args<'a>) -> Outcome {
+        /// Redis's limit.
+        const MAX_COUNT: usize = i64::MAX as usize / 16;
+        const INVALID: &str = "ERR COUNT must be > 0";
+        self.count = number::least(values[0], 1, INVALID)?;
+        require(self.count <= MAX_COUNT, INVALID)
+    }
+}
+
 pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     /// Entries that are looked at for each one that may be claimed.
     const ATTEMPTS: usize = 10;
-    /// Redis's limit for the option COUNT.
-    const MOST: usize = i64::MAX as usize / 16;
-    const COUNT: &str = "ERR COUNT must be > 0";
     let min_idle_ms = min_idle(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let start = start_id(args[5])?;
-    let (mut count, mut only_ids, mut options) = (100, false, &args[6..]);
-    while let [option, rest @ ..] = options {
-        options = match (option.to_ascii_lowercase().as_slice(), rest) {
-            (b"count", [most, rest @ ..]) => {
-                count = number::least(most, 1, COUNT)?;
-                if count > MOST {
-                    return Err(Error::new(COUNT));
-                }
-                rest
-            }
-            (b"justid", rest) => {
-                only_ids = true;
-                rest
-            }
-            _ => return Err(Error::SYNTAX),
-        };
-    }
+    let AutoclaimOptions { count, only_ids } = AutoclaimOptions::parse(&args[6..])?;
     let key = writer.key(args[1]);
     let group = of_record(writer.get_or_notify(key))?.and_then(|stream| stream.group(args[2]));
     let group = group.ok_or_else(|| no_group(args[1], args[2], "'"))?;
