@@ -6,7 +6,7 @@
 use crate::machine::meter::{Fault, Meter};
 use crate::machine::op::{Capture, Count, Function, Op};
 use crate::value::Value;
-use crate::value::text::Texts;
+use crate::value::text::{Texts, until_nul};
 
 /// Signature, version, format, byte order, the sizes of integers, lengths, instructions and numbers, and "not integral".
 const HEADER: &[u8] = b"\x1bLua\x51\x00\x01\x04\x08\x04\x08\x00";
@@ -104,7 +104,7 @@ pub(super) fn encode(
     meter: &Meter,
 ) -> Result<Option<Vec<u8>>, Fault> {
     let mut encoder = Encoder { listings, texts, meter, out: HEADER.to_vec(), fits: true };
-    encoder.string(texts.bytes(function.source).split(|&b| b == 0).next().unwrap_or_default())?;
+    encoder.string(until_nul(texts.bytes(function.source)))?;
     encoder.function(function)?;
     Ok(encoder.fits.then_some(encoder.out))
 }

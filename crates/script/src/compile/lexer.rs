@@ -6,6 +6,7 @@ use super::{Failure, Pool};
 use crate::machine::meter::Meter;
 use crate::value::StringId;
 use crate::value::number;
+use crate::value::text::until_nul;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum Token {
@@ -326,7 +327,7 @@ impl<'a> Lexer<'a> {
         text.extend_from_slice(format!(":{}: {message}", self.line).as_bytes());
         if let Some(near) = near {
             // The texts of errors are C strings.
-            let near = near.split(|&b| b == 0).next().unwrap_or_default();
+            let near = until_nul(near);
             text.extend_from_slice(b" near '");
             text.extend_from_slice(near);
             text.push(b'\'');

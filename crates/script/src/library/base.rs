@@ -5,7 +5,7 @@ use crate::machine::image::{Field, Fields};
 use crate::machine::meter::Fault;
 use crate::machine::{Machine, Values};
 use crate::value::number;
-use crate::value::text::Text;
+use crate::value::text::{Text, until_nul};
 use crate::value::{StringId, Value, sizes};
 
 pub(crate) const FIELDS: Fields = &[
@@ -263,7 +263,7 @@ fn tonumber(machine: &mut Machine, arguments: Values) -> Result<usize, Fault> {
 
 /// Reads an integer as the C library's `strtoul` does: a minus wraps around, and too large ones become the largest.
 fn parse_unsigned(text: &[u8], base: u32) -> Option<f64> {
-    let text = text.split(|&b| b == 0).next().unwrap_or_default();
+    let text = until_nul(text);
     let text = &text[text.iter().position(|&b| !number::is_space(b))?..];
     let (is_negative, mut digits) = match text {
         [b'-', rest @ ..] => (true, rest),

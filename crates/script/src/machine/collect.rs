@@ -14,7 +14,7 @@ use super::{Machine, Running};
 use crate::machine::meter::Fault;
 use crate::value::heap::{Callable, Slots, Upvalue};
 use crate::value::table::Table;
-use crate::value::text::Text;
+use crate::value::text::{Text, until_nul};
 use crate::value::{TableId, Value, sizes};
 use crate::version::RedisVersion;
 
@@ -245,7 +245,7 @@ impl Machine<'_, '_> {
                 return Weakness::default();
             };
             *marks.modes.entry(mode.0).or_insert_with(|| {
-                let mode = self.heap.bytes(mode).split(|&b| b == 0).next().unwrap_or_default();
+                let mode = until_nul(self.heap.bytes(mode));
                 marks.work += mode.len() / 8;
                 Weakness { keys: mode.contains(&b'k'), values: mode.contains(&b'v') }
             })

@@ -3,11 +3,12 @@
 use std::io::Write;
 
 use crate::host::Host;
+use crate::value::text::until_nul;
 use crate::version::RedisVersion;
 
 /// Reads a number the way `tonumber` does: white space around it, decimal or hexadecimal, `inf` and `nan`. A zero byte ends the text.
 pub(crate) fn parse(text: &[u8]) -> Option<f64> {
-    let text = text.split(|&b| b == 0).next().unwrap_or_default();
+    let text = until_nul(text);
     let (number, length) = parse_prefix(text)?;
     text[length..].iter().all(|&b| is_space(b)).then_some(number)
 }

@@ -3,6 +3,7 @@
 use super::number;
 use crate::command::listing::{Listing, reply_strings};
 use crate::command::routed::SlotFilter;
+use crate::reply::error::until_zero;
 use crate::{
     Args, Context, Error, Feature, FeatureLevel, Outcome, Reader, Record, SLOTS, Sink, Slot, value::ScanStep,
 };
@@ -255,7 +256,7 @@ fn without_indent(text: &[u8]) -> &[u8] {
 fn cursor_number(text: &[u8]) -> Result<u64, Error> {
     const INVALID: Error = Error::new("ERR invalid cursor");
     // `strtoul` stops at a zero byte and ignores the rest.
-    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+    let text = until_zero(text);
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),
