@@ -131,7 +131,8 @@ struct Copier {
     identity_leader: Leader,
     /// The source's identity as the target has it.
     recorded_identity: String,
-    /// The number of unverified failovers after which the source still had most keys.
+    /// The number of unverified failovers after which the source still had most keys. Other accepted failovers
+    /// are not counted, because they must not stop the import when keys are missing.
     checked_failovers: u64,
     /// The libraries that this importer has copied.
     libraries: Libraries,
@@ -145,10 +146,12 @@ impl Copier {
     fn run(&mut self, threads: &Threads) -> Result<()> {
         let connection = &mut self.migration.source.connect(self.master)?;
         let mut used = Instant::now();
-        let mut failovers = self.migration.source.accepted_failovers();
+        let mut noticed_failovers = self.migration.source.accepted_failovers();
         while !threads.is_stopping() {
-            // Behind a proxy, connections survive a failover.
-            if std::mem::replace(&mut failovers, self.migration.source.accepted_failovers()) != failovers {
+            // Behind a proxy, connections survive a failover, so no error would make this thread copy all keys again.
+            let failovers = self.migration.source.accepted_failovers();
+            if failovers != noticed_failovers {
+                noticed_failovers = failovers;
                 self.changes.add_all_keys();
             }
             let pending = self.changes.take();
