@@ -14,7 +14,7 @@ use crate::manifest::{MANIFEST, Manifest, ShardFile};
 use crate::read::Backup;
 use crate::store::{NewFile, Store};
 use anyhow::Context;
-use kvorum_cluster::{Entry, Part, Shard, ShardMachine, SlotSet, Step};
+use kvorum_cluster::{Entry, Part, Shard, ShardMachine, SlotSet, Step, Topology};
 use kvorum_keyspace::Purpose;
 use std::{fmt, io};
 
@@ -66,23 +66,8 @@ pub(crate) fn materialize(
         return Err(ReplayError::NoArchive(store.location(&folder(cluster_id))));
     }
     let explained = |fault| explain(&histories, fault);
-    let wanted_ms = match target {
-        RecoveryTarget::Time(at_ms) => Some(at_ms),
-        RecoveryTarget::Latest | RecoveryTarget::EndOfLogs | RecoveryTarget::BeforeFlush(_) => None,
-    };
-    let mut plan = match target {
-        RecoveryTarget::BeforeFlush(id) => {
-            undo::plan(&histories, id).map_err(explained)?.ok_or(ReplayError::UnknownFlush)?
-        }
-        _ => ReplayPlan::find(&histories, wanted_ms.unwrap_or(u64::MAX))
-            .map_err(explained)?
-            .ok_or(ReplayError::TooEarly)?,
-    };
+    let mut plan = plan_for(&histories, target)?;
     let mut reached_ms = plan.reached_ms();
-    if let Some(wanted_ms) = wanted_ms.filter(|wanted_ms| wanted_ms.saturating_sub(reached_ms) > TOLERANCE_MS)
-    {
-        return Err(ReplayError::NotCovered { wanted: Timestamp(wanted_ms), last: Timestamp(reached_ms) });
-    }
     let mut reached = RecoveryTarget::Time(reached_ms);
     if target == RecoveryTarget::EndOfLogs {
         plan.tail = Tail::All;
@@ -107,20 +92,8 @@ pub(crate) fn materialize(
             later_topology = Some(next.topology.clone());
         }
     }
-    // An earlier end can tear a migration, and the end before a migration can tear a transaction.
-    while matches!(plan.tail, Tail::All | Tail::BeforeFlush(_)) {
-        if !plan.keeps_slots && !each_slot_has_one_owner(&shards) {
-            plan.keeps_slots = true;
-            later_topology = None;
-        } else {
-            let stops = epochs::stops(shards.iter().flat_map(|shard| &shard.epoch_steps));
-            if stops.is_empty() {
-                break;
-            }
-            plan.stops.extend(stops);
-        }
-        let topology = later_topology.as_ref().unwrap_or(&plan.mark.topology);
-        shards = replay_shards(&plan, &topology.shards, Some(into)).map_err(explained)?;
+    if matches!(plan.tail, Tail::All | Tail::BeforeFlush(_)) {
+        shards = end_consistently(&mut plan, &mut later_topology, shards, into).map_err(explained)?;
     }
     let files = shards.iter().map(|shard| shard.file.clone()).collect();
     let manifest = Manifest::of(later_topology.as_ref().unwrap_or(&plan.mark.topology), reached_ms, files);
@@ -138,6 +111,54 @@ pub(crate) fn materialize(
         stops_at_migration: plan.keeps_slots,
         lacks_next_mark,
     })
+}
+
+/// The plan for a target, if the archive covers it.
+fn plan_for<'a>(histories: &[History<'a>], target: RecoveryTarget) -> Result<ReplayPlan<'a>, ReplayError> {
+    let explained = |fault| explain(histories, fault);
+    let plan_at = |at_ms| ReplayPlan::find(histories, at_ms).map_err(explained)?.ok_or(ReplayError::TooEarly);
+    match target {
+        RecoveryTarget::Latest | RecoveryTarget::EndOfLogs => plan_at(u64::MAX),
+        RecoveryTarget::BeforeFlush(id) => {
+            undo::plan(histories, id).map_err(explained)?.ok_or(ReplayError::UnknownFlush)
+        }
+        RecoveryTarget::Time(wanted_ms) => {
+            let plan = plan_at(wanted_ms)?;
+            let reached_ms = plan.reached_ms();
+            if wanted_ms.saturating_sub(reached_ms) > TOLERANCE_MS {
+                return Err(ReplayError::NotCovered {
+                    wanted: Timestamp(wanted_ms),
+                    last: Timestamp(reached_ms),
+                });
+            }
+            Ok(plan)
+        }
+    }
+}
+
+/// Replays with earlier ends until the shards agree on slot migrations and on the transactions before a flush.
+///
+/// One pass is not enough: an earlier end can tear a migration, and the end before a migration can tear a transaction.
+fn end_consistently(
+    plan: &mut ReplayPlan<'_>,
+    later_topology: &mut Option<Topology>,
+    mut shards: Vec<ReplayedShard>,
+    into: &Store,
+) -> Result<Vec<ReplayedShard>, Fault> {
+    loop {
+        if !plan.keeps_slots && !each_slot_has_one_owner(&shards) {
+            plan.keeps_slots = true;
+            *later_topology = None;
+        } else {
+            let stops = epochs::stops(shards.iter().flat_map(|shard| &shard.epoch_steps));
+            if stops.is_empty() {
+                return Ok(shards);
+            }
+            plan.stops.extend(stops);
+        }
+        let topology = later_topology.as_ref().unwrap_or(&plan.mark.topology);
+        shards = replay_shards(plan, &topology.shards, Some(into))?;
+    }
 }
 
 /// Adds the last recoverable time to a fault.
