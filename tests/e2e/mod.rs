@@ -1,82 +1,15 @@
-//! One module for each suite. `tools/xtask/src/suites/table.rs` says when they run.
+//! One folder for each chapter of the manual, and `faults`. Each module in such a folder is a suite.
+//! `tools/xtask/src/suites/table.rs` says when they run.
 
-mod acl;
-mod addresses;
-mod backup;
-mod browser;
-mod burst;
-mod cache;
-mod capacity;
-mod catch_up;
-mod chaos;
-mod chart;
-#[path = "../compat/client_failover.rs"]
-mod client_failover;
-#[path = "../compat/clients.rs"]
-mod clients;
-mod collections;
-mod command_line;
-mod compose;
-mod configuration;
-mod console;
-mod console_keys;
-mod crash_loop;
-mod defaults;
-mod defrag;
-mod dev_command;
-#[path = "../compat/differential.rs"]
-mod differential;
-mod endpoint;
-mod exactly_once;
-mod export;
-mod first_slice;
-mod full_disk;
-#[path = "../compat/handover.rs"]
-mod handover;
-#[path = "../compat/handshakes.rs"]
-mod handshakes;
-mod health;
-mod interfaces;
-mod jepsen;
-mod large_values;
-mod leader_kill;
-mod leak;
-mod log_archive;
-mod lua;
-mod membership;
-mod metrics;
+mod deploy;
+mod develop;
+mod faults;
+mod migrate;
 mod operate;
-mod package;
-mod partition;
-mod pgo;
-mod point_in_time;
-mod power_loss;
-#[path = "../compat/programs.rs"]
-mod programs;
-mod queues;
-mod readme_tour;
 mod recover;
-mod recover_shard;
-mod released;
-mod reshard;
-mod restore;
-mod runbooks;
-#[path = "../compat/scripts.rs"]
-mod scripts;
-mod secure;
-mod sentinel;
-mod series;
-mod shutdown;
-mod sites;
-mod stalls;
-mod standalone;
-mod standby;
-mod survive;
-mod tls;
-mod torn_and_flipped;
-mod transfer;
+mod reference;
+mod start;
 mod upgrade;
-mod value_types;
 
 use kvorum_testkit::{Cluster, Shape};
 

@@ -137,20 +137,20 @@ impl Report {
                 println!("{line}");
             }
         }
-        println!("\n{:<18} {:>9}  {:>7}  {:>7}  result", "step", "minutes", "CPU s", "tests");
+        println!("\n{:<20} {:>9}  {:>7}  {:>7}  result", "step", "minutes", "CPU s", "tests");
         let mut sum = Tests::default();
         for step in &steps {
             let result = step.failure.as_deref().map_or("ok".to_owned(), |why| format!("FAILED: {why}"));
             let minutes = step.took.as_secs_f64() / 60.0;
             println!(
-                "{:<18} {minutes:>9.1}  {:>7}  {:>7}  {result}",
+                "{:<20} {minutes:>9.1}  {:>7}  {:>7}  {result}",
                 step.name, step.cpu_s, step.tests.passed
             );
             sum.passed += step.tests.passed;
             sum.failed += step.tests.failed;
         }
         let cpu_s: u64 = steps.iter().map(|step| step.cpu_s).sum();
-        println!("{:<18} {:>9.1}  {cpu_s:>7}", "all", self.began.elapsed().as_secs_f64() / 60.0);
+        println!("{:<20} {:>9.1}  {cpu_s:>7}", "all", self.began.elapsed().as_secs_f64() / 60.0);
         println!("\n{}", costs(&steps).join("\n"));
         for line in self.not_run.into_inner().expect("no step panics") {
             println!("{line}");
@@ -166,9 +166,9 @@ impl Report {
 fn costs(steps: &[Step]) -> Vec<String> {
     let mut ranked = Vec::from_iter(steps);
     ranked.sort_by_key(|step| std::cmp::Reverse(step.cpu_s));
-    let mut lines = vec![format!("{:<18} {:>9}  {:>7}", "most expensive", "CPU s", "budget")];
+    let mut lines = vec![format!("{:<20} {:>9}  {:>7}", "most expensive", "CPU s", "budget")];
     for Step { name, cpu_s, budget_s, .. } in ranked.iter().take(RANKED_STEPS) {
-        lines.push(format!("{name:<18} {cpu_s:>9}  {budget_s:>7}"));
+        lines.push(format!("{name:<20} {cpu_s:>9}  {budget_s:>7}"));
     }
     for Step { name, cpu_s, budget_s, .. } in ranked.iter().filter(|step| step.cpu_s > step.budget_s) {
         lines.push(format!("warning: {name} took {cpu_s} CPU s, above its budget of {budget_s}"));

@@ -30,12 +30,12 @@ const ONE_AT_A_TIME: [&str; 3] = ["--test-threads", "1", "--nocapture"];
 /// Arguments of `cargo xtask test`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Run only these suites; --list names them
+    /// Run only these suites, or the suites of these chapters; --list names them
     suites: Vec<String>,
     /// Run only the suites that cover a file which differs from this commit
     #[arg(long, value_name = "COMMIT", conflicts_with = "suites")]
     since: Option<String>,
-    /// Print the selected suites with their stages, and run nothing
+    /// Print the selected suites with their chapters and stages, and run nothing
     #[arg(long)]
     list: bool,
     /// Run the end-to-end suites on this binary
@@ -138,7 +138,7 @@ pub fn prepare_all() -> Result<()> {
 pub fn soak(suite: &str, numbers: &[(&str, u64)]) -> Result<()> {
     require(&Vec::from_iter(Selection::of(&[suite.to_owned()])?.tools()))?;
     let build = E2eBuild::run()?;
-    let mut command = end_to_end(&build, &[suite], &build.server);
+    let mut command = end_to_end(&build, Suite::named(suite)?, &build.server);
     command.envs(numbers.iter().map(|(name, number)| (name, number.to_string())));
     ensure!(command.status().context("starting the tests")?.success(), "{suite} failed");
     Ok(())
@@ -169,23 +169,23 @@ fn run_suites(selection: &Selection, server: Option<&Path>, report: &Report, bac
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for suite in selection.of_kind(Kind::Target) {
-                run(suite, cargo::command(&[&WORKSPACE[..], &["--test", suite.name, "--"]].concat()));
+                run(suite, cargo::command(&[&WORKSPACE[..], &["--test", suite.name(), "--"]].concat()));
             }
             background();
             for (suite, build) in selection.of_kind(Kind::Shipped).zip(&build) {
                 if let Some(shipped) = report.perform(Budget("build shipped", 1400), build_shipped) {
-                    run(suite, end_to_end(build, &["first_slice", "readme_tour"], &shipped));
+                    run(suite, end_to_end(build, suite, &shipped));
                 }
             }
         });
         let Some(build) = &build else { return };
         let server = server.unwrap_or(&build.server);
-        let run_module = |suite: &Suite| run(suite, end_to_end(build, &[suite.name], server));
+        let run_module = |suite: &Suite| run(suite, end_to_end(build, suite, server));
         run_concurrent_suites(selection, &run_module);
         // Those suites leave so little CPU time that a seed beside them could time out.
         scope.spawn(|| {
             for suite in selection.of_kind(Kind::Simulation) {
-                let tests = if suite.name == "bugs" { &build.bugs } else { &build.simulation };
+                let tests = if suite.name() == "bugs" { &build.bugs } else { &build.simulation };
                 run(suite, at_idle(Command::new(tests).args(ONE_AT_A_TIME)));
             }
         });
@@ -243,11 +243,11 @@ fn run_concurrent_suites(selection: &Selection, run: &(dyn Fn(&Suite) + Sync)) {
     });
 }
 
-/// The command for modules of the end-to-end tests.
-fn end_to_end(build: &E2eBuild, modules: &[&str], server: &Path) -> Command {
+/// The command for a suite of the end-to-end tests.
+fn end_to_end(build: &E2eBuild, suite: &Suite, server: &Path) -> Command {
     let mut command = in_workspace(build.end_to_end.as_os_str());
     command.current_dir(workspace().join("tests"));
-    command.args(modules.iter().map(|module| format!("suite::{module}::"))).args(ONE_AT_A_TIME);
+    command.args(suite.filters()).args(ONE_AT_A_TIME);
     command.env("KVORUM_BIN", server).env("KVORUM_STATIC_BIN", &build.server);
     command
         .env("KVORUM_PYTHON", tools::python())

@@ -25,7 +25,7 @@ echo "Redis server v=8.0.2"
 END
 cat > git <<'END'
 #!/bin/sh
-printf 'tests/e2e/burst.rs\0'
+printf 'tests/e2e/reference/connection_burst.rs\0'
 END
 chmod +x *
 for name in nice redis-cli redis-benchmark; do cp cargo $name; done
@@ -55,13 +55,13 @@ fn outside_ci_the_rest_runs_and_each_excluded_suite_is_named() {
     assert!(succeeded && !output.contains("This command will"), "{output}");
     for line in [
         "ran test --workspace",
-        "ran suite::leader_kill::",
+        "ran suite::faults::leader_kill::",
         "NOT RUN: peers needs Redis 7.0",
         "NOT RUN: compose",
     ] {
         assert!(output.contains(line), "{line}: {output}");
     }
-    assert!(!output.contains("ran suite::compose::"), "{output}");
+    assert!(!output.contains("ran suite::deploy::compose::"), "{output}");
 }
 
 #[test]

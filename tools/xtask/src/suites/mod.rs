@@ -6,16 +6,17 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::report::Budget;
 use crate::tools::Tool;
-use table::{DEMANDING_TESTS, SHARED_PATHS, SUITES};
+use table::{DEMANDING_TESTS, SHARED_PATHS, SHIPPED_SUITES, SUITES};
 
 /// A row of the table.
 #[derive(Debug)]
 pub(crate) struct Suite {
-    pub(crate) name: &'static str,
+    /// `chapter::name` for a module of `tests/e2e`, and otherwise only the name.
+    module: &'static str,
     kind: Kind,
     stage: Stage,
     /// The [`Budget`] of all its tests.
@@ -58,10 +59,37 @@ enum Stage {
 }
 
 impl Suite {
+    /// The suite with this name.
+    pub(crate) fn named(name: &str) -> Result<&'static Suite> {
+        SUITES.iter().find(|suite| suite.name() == name).with_context(|| format!("unknown suite {name}"))
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        self.module.split_once("::").map_or(self.module, |(_, name)| name)
+    }
+
+    fn chapter(&self) -> Option<&'static str> {
+        self.module.split_once("::").map(|(chapter, _)| chapter)
+    }
+
+    /// The arguments that select its tests in the test target `e2e`.
+    pub(crate) fn filters(&self) -> Vec<String> {
+        if self.kind != Kind::Shipped {
+            return vec![format!("suite::{}::", self.module)];
+        }
+        let repeated = SHIPPED_SUITES.map(|name| Suite::named(name).expect("the table has this suite"));
+        repeated.into_iter().flat_map(Suite::filters).collect()
+    }
+
     fn covers(&self, file: &str) -> bool {
-        let module = file.strip_prefix("tests/e2e/").or_else(|| file.strip_prefix("tests/compat/"));
-        module.is_some_and(|module| module.split(['.', '/']).next() == Some(self.name))
-            || self.covered_paths().any(|path| file.starts_with(path))
+        self.is_built_from(file) || self.covered_paths().any(|path| file.starts_with(path))
+    }
+
+    /// Whether the file is part of its module, or is the `mod.rs` that declares it.
+    fn is_built_from(&self, file: &str) -> bool {
+        let Some(chapter) = self.chapter() else { return false };
+        let Some(path) = file.strip_prefix(&format!("tests/e2e/{chapter}/")) else { return false };
+        path.split(['.', '/']).next().is_some_and(|module| module == self.name() || module == "mod")
     }
 
     fn covered_paths(&self) -> impl Iterator<Item = &'static str> {
@@ -73,7 +101,7 @@ impl Suite {
         let is_module = matches!(self.kind, Kind::Concurrent | Kind::Exclusive);
         tests
             .iter()
-            .map(|test| if is_module { format!("{}::{test}", self.name) } else { (*test).to_owned() })
+            .map(|test| if is_module { format!("{}::{test}", self.name()) } else { (*test).to_owned() })
             .collect()
     }
 }
@@ -88,9 +116,10 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    /// The suites with these names; all for none.
+    /// The suites with these names, or in these chapters; all for none.
     pub(crate) fn of(asked: &[String]) -> Result<Selection> {
-        let known: Vec<&str> = SUITES.iter().map(|suite| suite.name).collect();
+        let chapters = BTreeSet::from_iter(SUITES.iter().filter_map(Suite::chapter));
+        let known: Vec<&str> = chapters.into_iter().chain(SUITES.iter().map(Suite::name)).collect();
         for name in asked {
             ensure!(
                 known.contains(&name.as_str()),
@@ -98,7 +127,10 @@ impl Selection {
                 known.join(", ")
             );
         }
-        Ok(Selection::matching(|suite| asked.is_empty() || asked.iter().any(|name| name == suite.name)))
+        let is_asked = |name: &str| asked.iter().any(|asked| asked == name);
+        Ok(Selection::matching(|suite| {
+            asked.is_empty() || is_asked(suite.name()) || suite.chapter().is_some_and(is_asked)
+        }))
     }
 
     /// The first stage.
@@ -136,7 +168,7 @@ impl Selection {
             excluded.push((name, lacking));
             false
         };
-        self.suites.retain(|suite| can_run(suite.name, suite.tools));
+        self.suites.retain(|suite| can_run(suite.name(), suite.tools));
         for (test, tools) in self.demanding_tests() {
             if !can_run(test, tools) {
                 self.excluded_tests.push(test);
@@ -160,9 +192,9 @@ impl Selection {
     pub(crate) fn budget(&self, suite: &Suite) -> Budget {
         match suite.stage {
             Stage::GateExcept(budget_s, _) | Stage::GateSmaller(budget_s) if self.is_gate => {
-                Budget(suite.name, budget_s)
+                Budget(suite.name(), budget_s)
             }
-            _ => Budget(suite.name, suite.budget_s),
+            _ => Budget(suite.name(), suite.budget_s),
         }
     }
 
@@ -176,7 +208,7 @@ impl Selection {
 
     fn demanding_tests(&self) -> Vec<(&'static str, &'static [Tool])> {
         let is_selected = |test: &str| {
-            let suite = self.suites.iter().find(|suite| test.split("::").next() == Some(suite.name));
+            let suite = self.suites.iter().find(|suite| test.split("::").next() == Some(suite.name()));
             suite.is_some_and(|suite| {
                 !self.skipped_tests(suite).iter().any(|skipped| test.starts_with(skipped))
             })
@@ -187,12 +219,13 @@ impl Selection {
 
 impl fmt::Display for Selection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Suite { name, stage, .. } in &self.suites {
-            match stage {
-                Stage::Gate => writeln!(f, "{name:<18} gate")?,
-                Stage::GateExcept(_, tests) => writeln!(f, "{name:<18} gate, except {}", tests.join(", "))?,
-                Stage::GateSmaller(_) => writeln!(f, "{name:<18} gate, with fewer cases")?,
-                Stage::Full => writeln!(f, "{name:<18} full suite")?,
+        for suite in &self.suites {
+            write!(f, "{:<10} {:<20} ", suite.chapter().unwrap_or_default(), suite.name())?;
+            match suite.stage {
+                Stage::Gate => writeln!(f, "gate")?,
+                Stage::GateExcept(_, tests) => writeln!(f, "gate, except {}", tests.join(", "))?,
+                Stage::GateSmaller(_) => writeln!(f, "gate, with fewer cases")?,
+                Stage::Full => writeln!(f, "full suite")?,
             }
         }
         Ok(())

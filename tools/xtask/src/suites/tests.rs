@@ -7,21 +7,47 @@ use Tool::{Arq, Haproxy, Kubernetes, Python, Rails, Sidekiq};
 
 impl Selection {
     fn names(&self, kind: Kind) -> Vec<&'static str> {
-        self.of_kind(kind).map(|suite| suite.name).collect()
+        self.of_kind(kind).map(|suite| suite.name()).collect()
     }
 }
 
 fn covering(file: &str) -> Vec<&'static str> {
-    Selection::covering(&[file.to_owned()]).suites.iter().map(|suite| suite.name).collect()
+    Selection::covering(&[file.to_owned()]).suites.iter().map(|suite| suite.name()).collect()
+}
+
+/// The modules that the `mod.rs` of this folder declares.
+fn modules_in(folder: &str) -> Vec<String> {
+    let source = std::fs::read_to_string(workspace().join(folder).join("mod.rs")).unwrap();
+    let lines = source.lines().map(|line| line.trim_start_matches("pub(crate) "));
+    lines.filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')).map(str::to_owned).collect()
 }
 
 #[test]
 fn every_module_of_the_end_to_end_tests_is_a_suite() {
-    let source = std::fs::read_to_string(workspace().join("tests/e2e/mod.rs")).unwrap();
-    let modules = source.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
-    let all = Selection::of(&[]).unwrap();
-    let suites = BTreeSet::from_iter([all.names(Concurrent), all.names(Exclusive)].concat());
-    assert_eq!(BTreeSet::from_iter(modules), suites);
+    let mut modules = BTreeSet::new();
+    for chapter in modules_in("tests/e2e") {
+        let names = modules_in(&format!("tests/e2e/{chapter}"));
+        assert!(!names.is_empty(), "{chapter} is not a chapter");
+        modules.extend(names.iter().map(|name| format!("{chapter}::{name}")));
+    }
+    let suites = SUITES.iter().filter(|suite| matches!(suite.kind, Concurrent | Exclusive));
+    assert_eq!(modules, suites.map(|suite| suite.module.to_owned()).collect());
+}
+
+#[test]
+fn a_name_selects_one_suite_or_one_chapter() {
+    let selected = |name: &str| Selection::of(&[name.to_owned()]).unwrap().suites;
+    for suite in SUITES {
+        assert_eq!(selected(suite.name()).len(), 1, "{} is ambiguous", suite.name());
+    }
+    let migrate = Vec::from_iter(selected("migrate").into_iter().map(Suite::name));
+    assert_eq!(migrate, ["import_export", "rdb_and_migrate"]);
+}
+
+#[test]
+fn the_shipped_suite_repeats_two_others() {
+    let filters = Suite::named("shipped").unwrap().filters();
+    assert_eq!(filters, ["suite::start::basic_commands::", "suite::start::readme_tour::"]);
 }
 
 #[test]
@@ -46,12 +72,14 @@ fn every_demanding_or_slow_test_exists() {
     let mut names: Vec<String> = DEMANDING_TESTS.iter().map(|(name, _)| (*name).to_owned()).collect();
     for suite in SUITES {
         if let Stage::GateExcept(_, tests) = suite.stage {
-            names.extend(tests.iter().map(|test| format!("{}::{test}", suite.name)));
+            names.extend(tests.iter().map(|test| format!("{}::{test}", suite.name())));
         }
     }
     for name in names {
-        let (module, test) = name.rsplit_once("::").unwrap();
-        let files = ["e2e/#.rs", "e2e/#/mod.rs", "compat/#.rs", "sim/tests/#.rs"];
+        let (suite, path) = name.split_once("::").unwrap();
+        let path = format!("{}::{path}", Suite::named(suite).unwrap().module);
+        let (module, test) = path.rsplit_once("::").unwrap();
+        let files = ["e2e/#.rs", "e2e/#/mod.rs", "sim/tests/#.rs"];
         let files = files.map(|file| file.replace('#', &module.replace("::", "/")));
         let read = |file| std::fs::read_to_string(workspace().join("tests").join(file)).ok();
         assert!(files.into_iter().find_map(read).unwrap().contains(&format!("fn {test}")), "{name}");
@@ -70,9 +98,15 @@ fn every_covered_path_exists() {
 
 #[test]
 fn every_crate_deployment_and_test_file_has_a_suite_beyond_the_quick_one() {
-    for directory in ["crates", "deploy", "tests/compat", "tests/deploy", "tests/e2e"] {
+    let chapters = Vec::from_iter(modules_in("tests/e2e").iter().map(|name| format!("tests/e2e/{name}")));
+    let others = ["crates", "deploy", "tests/compat", "tests/deploy", "tests/e2e"];
+    for directory in chapters.iter().map(String::as_str).chain(others) {
         for entry in std::fs::read_dir(workspace().join(directory)).unwrap() {
-            let file = format!("{directory}/{}/", entry.unwrap().file_name().display());
+            let path = format!("{directory}/{}", entry.unwrap().file_name().display());
+            if chapters.contains(&path) {
+                continue;
+            }
+            let file = format!("{path}/");
             assert!(covering(&file).len() > 1 || file.contains("__pycache__"), "{file}");
         }
     }
@@ -82,7 +116,8 @@ fn every_crate_deployment_and_test_file_has_a_suite_beyond_the_quick_one() {
 fn a_change_selects_the_suites_that_cover_it() {
     assert_eq!(covering("docs/develop/json.md"), ["quick"]);
     assert_eq!(covering("deploy/helm/kvorum/values.yaml"), ["quick", "chart"]);
-    assert_eq!(covering("tests/e2e/recover_shard.rs"), ["quick", "recover_shard"]);
+    assert_eq!(covering("tests/e2e/recover/recover_shard.rs"), ["quick", "recover_shard"]);
+    assert_eq!(covering("tests/e2e/migrate/mod.rs"), ["quick", "import_export", "rdb_and_migrate"]);
     assert!(covering("crates/raft/src/lib.rs").contains(&"bugs"));
     assert_eq!(covering("Cargo.lock").len(), SUITES.len());
 }
@@ -91,7 +126,7 @@ fn a_change_selects_the_suites_that_cover_it() {
 fn only_the_gate_leaves_tests_out_and_never_those_of_the_promises() {
     let gate = Selection::gate();
     let skipped = |name| {
-        gate.suites.iter().find(|suite| suite.name == name).map(|suite| gate.skipped_tests(suite).len())
+        gate.suites.iter().find(|suite| suite.name() == name).map(|suite| gate.skipped_tests(suite).len())
     };
     assert_eq!(["quick", "released", "interfaces", "chart"].map(skipped), [Some(0), Some(0), Some(0), None]);
     assert!(skipped("chaos") > Some(0) && !gate.tools().contains(&Kubernetes));
@@ -104,16 +139,16 @@ fn a_missing_tool_excludes_only_what_needs_it() {
     let mut all = Selection::of(&[]).unwrap();
     assert_eq!(all.exclude(&BTreeSet::new()), []);
     let excluded = all.exclude(&[Kubernetes, Haproxy].into());
-    assert_eq!(excluded, [("chart", vec![Kubernetes]), ("programs::a_plain_url", vec![Haproxy])]);
+    assert_eq!(excluded, [("chart", vec![Kubernetes]), ("applications::a_plain_url", vec![Haproxy])]);
     assert_eq!(all.suites.len(), SUITES.len() - 1);
-    assert_eq!(all.excluded_tests, ["programs::a_plain_url"]);
+    assert_eq!(all.excluded_tests, ["applications::a_plain_url"]);
 }
 
 #[test]
 fn only_the_tools_of_the_named_suites_are_wanted() {
     let tools = |name: &str| Selection::of(&[name.to_owned()]).map(|selection| selection.tools());
     assert_eq!(tools("quick").unwrap(), [].into());
-    assert_eq!(tools("programs").unwrap(), [Python, Arq, Rails, Sidekiq, Haproxy].into());
+    assert_eq!(tools("applications").unwrap(), [Python, Arq, Rails, Sidekiq, Haproxy].into());
     assert!(tools("nothing").unwrap_err().to_string().starts_with("unknown suite nothing"));
 }
 

@@ -1,0 +1,12 @@
+//! Deployments, their configuration and their security.
+
+mod acl;
+mod addresses;
+mod capacity;
+mod chart;
+mod compose;
+mod configuration;
+pub(crate) mod endpoint;
+mod passwords;
+mod secure_defaults;
+mod tls;

@@ -1,0 +1,12 @@
+//! The consistency guarantees under crashes, pauses, partitions and corruption. `jepsen/README.md` describes the chaos tests.
+
+mod catch_up;
+mod chaos;
+mod corrupt_log;
+mod crash_loop;
+mod exactly_once;
+mod jepsen;
+mod leader_kill;
+mod partition;
+mod power_loss;
+mod stalls;

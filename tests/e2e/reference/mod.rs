@@ -1,0 +1,10 @@
+//! Replies compared with those of Redis, and behaviour at the documented limits.
+
+mod connection_burst;
+mod defrag;
+mod differential;
+pub(crate) mod eviction;
+mod golden_scripts;
+mod large_collections;
+mod large_values;
+mod value_types;
