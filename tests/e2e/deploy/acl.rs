@@ -18,19 +18,9 @@ use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 /// These tests take a closed connection for a revoked login, so an election must close none.
 const KEEP_CONNECTIONS: &str = "close-on-promotion = false";
 
-async fn say(connection: &mut Connection, line: &str) -> Result<String> {
-    Ok(connection.call_within(TIMEOUT, &words(line)).await.with_context(|| line.to_owned())?.to_string())
-}
-
-async fn expect(connection: &mut Connection, line: &str, part: &str) -> Result<()> {
-    let reply = say(connection, line).await?;
-    ensure!(reply.contains(part), "{line}: {reply}");
-    Ok(())
-}
-
 async fn login(addr: &str, credentials: &str) -> Result<Connection> {
     let mut connection = Connection::open(addr).await?;
-    expect(&mut connection, &format!("AUTH {credentials}"), "OK").await?;
+    connection.expect_reply(&format!("AUTH {credentials}"), "OK").await?;
     Ok(connection)
 }
 
@@ -88,8 +78,8 @@ async fn users_and_the_password_count_on_all_ports_and_outlive_all_servers() -> 
     let all_know = async |cluster: &Cluster| {
         for addr in cluster.running().into_iter().flat_map(|n| [cluster.addr(n, 0), cluster.sentinel_addr(n)])
         {
-            expect(&mut Connection::open(&addr).await?, "PING", "NOAUTH").await?;
-            expect(&mut login(&addr, "ann pw").await?, "ACL WHOAMI", "ann").await?;
+            Connection::open(&addr).await?.expect_reply("PING", "NOAUTH").await?;
+            login(&addr, "ann pw").await?.expect_reply("ACL WHOAMI", "ann").await?;
             login(&addr, "top").await?;
         }
         anyhow::Ok(())
@@ -101,7 +91,7 @@ async fn users_and_the_password_count_on_all_ports_and_outlive_all_servers() -> 
         tokio::spawn(async move {
             let mut admin = login(&addr, "top").await?;
             for n in 0..10 {
-                expect(&mut admin, &format!("ACL SETUSER bob (~{number}:{n})"), "OK").await?;
+                admin.expect_reply(&format!("ACL SETUSER bob (~{number}:{n})"), "OK").await?;
             }
             anyhow::Ok(())
         })
@@ -109,14 +99,14 @@ async fn users_and_the_password_count_on_all_ports_and_outlive_all_servers() -> 
     for task in adding {
         task.await??;
     }
-    assert_eq!(say(&mut admin, "ACL GETUSER bob").await?.matches('~').count(), 30);
+    assert_eq!(admin.reply_to("ACL GETUSER bob").await?.matches('~').count(), 30);
 
     cluster.kill_together(&[1, 2, 3])?;
     // Without its topology and without a majority, a server cannot know the users.
     std::fs::remove_file(cluster.server_dir(1).join("topology.json"))?;
     cluster.spawn(1)?;
     let admits_none = async |cluster: &mut Cluster| {
-        let reply = say(&mut Connection::open(&cluster.sentinel_addr(1)).await?, "PING").await?;
+        let reply = Connection::open(&cluster.sentinel_addr(1)).await?.reply_to("PING").await?;
         assert!(reply.contains("LOADING") || reply.contains("NOAUTH"), "{reply}");
         Ok(())
     };
@@ -125,10 +115,10 @@ async fn users_and_the_password_count_on_all_ports_and_outlive_all_servers() -> 
     cluster.wait("two servers know the users", async |cluster: &mut Cluster| all_know(cluster).await).await?;
     cluster.wipe(3)?;
     cluster.spawn(3)?;
-    let early = async |cluster: &mut Cluster| expect(&mut cluster.connect(3, 0).await?, "PING", "").await;
+    let early = async |cluster: &mut Cluster| cluster.connect(3, 0).await?.expect_reply("PING", "").await;
     cluster.wait("the empty server answers", early).await?;
     let mut stranger = cluster.connect(3, 0).await?;
-    let was_open = say(&mut stranger, "PING").await? == "PONG";
+    let was_open = stranger.reply_to("PING").await? == "PONG";
     cluster
         .wait("a server that lost its data knows the users", async |cluster: &mut Cluster| {
             all_know(cluster).await
@@ -152,44 +142,44 @@ async fn rights_hold_in_transactions_scripts_relays_and_after_a_handover() -> Re
     let cluster = standalone(3, &[]).await?;
     let leader = cluster.leader(0).await?;
     let mut admin = Connection::open(&leader).await?;
-    expect(&mut admin, "ACL SETUSER ann on >pw ~a* &news +@all -@admin", "OK").await?;
+    admin.expect_reply("ACL SETUSER ann on >pw ~a* &news +@all -@admin", "OK").await?;
     let (mut ann, mut relayed) = (
         login(&leader, "ann pw").await?,
         login(&cluster.leader_port(cluster.server_of(&leader) % 3 + 1), "ann pw").await?,
     );
-    expect(&mut relayed, "GET b", "NOPERM").await?;
-    expect(&mut relayed, "INFO stats", "acl_access_denied_key:1").await?;
+    relayed.expect_reply("GET b", "NOPERM").await?;
+    relayed.expect_reply("INFO stats", "acl_access_denied_key:1").await?;
     ann.pipeline(&["MULTI", "SET a 1", "SET ab 1", "PUBLISH news x"].map(words)).await?;
-    expect(&mut admin, "ACL SETUSER ann resetkeys ~a resetchannels", "OK").await?;
-    let replies = say(&mut ann, "EXEC").await?;
+    admin.expect_reply("ACL SETUSER ann resetkeys ~a resetchannels", "OK").await?;
+    let replies = ann.reply_to("EXEC").await?;
     ensure!(
         replies.starts_with("[OK, (error) NOPERM ACLs rules changed")
             && replies.matches("NOPERM").count() == 2,
         "{replies}"
     );
-    expect(&mut ann, "SORT a BY w*", "BY option of SORT denied").await?;
+    ann.expect_reply("SORT a BY w*", "BY option of SORT denied").await?;
     let script = ["EVAL", "redis.call('INCR', 'a') return redis.call('SET', 'b', 1)", "0"];
     ensure!(ann.call(&script).await?.to_string().contains("in script: No permissions to access a key"));
-    let log = say(&mut admin, "ACL LOG 1").await?;
+    let log = admin.reply_to("ACL LOG 1").await?;
     ensure!(
         log.starts_with(
             r#"[["count", (integer) 1, "reason", "key", "context", "lua", "object", "b", "username", "ann""#
         ),
         "{log}"
     );
-    expect(&mut admin, "INFO stats", "acl_access_denied_key:2").await?;
+    admin.expect_reply("INFO stats", "acl_access_denied_key:2").await?;
     // The former leader forwards the scripts of its clients.
-    expect(&mut admin, "FAILOVER", "OK").await?;
+    admin.expect_reply("FAILOVER", "OK").await?;
     let mut forwarded = 0;
     wait::until("three scripts are forwarded", async || {
         let reply = ann.call(&script).await.context(Fatal)?.to_string();
         assert!(reply.contains("in script: No permissions to access a key"), "{reply}");
-        forwarded += u32::from(say(&mut admin, "ROLE").await?.contains("slave"));
+        forwarded += u32::from(admin.reply_to("ROLE").await?.contains("slave"));
         ensure!(forwarded == 3);
         Ok(())
     })
     .await?;
-    expect(&mut admin, "EXISTS b ab", "0").await
+    admin.expect_reply("EXISTS b ab", "0").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -198,7 +188,7 @@ async fn a_deleted_user_stops_waiting_and_listening_on_every_server() -> Result<
     let leader = cluster.leader(0).await?;
     let follower = cluster.server_of(&leader) % 3 + 1;
     let mut admin = Connection::open(&leader).await?;
-    expect(&mut admin, "ACL SETUSER ann on >pw ~* &news &sport +@all", "OK").await?;
+    admin.expect_reply("ACL SETUSER ann on >pw ~* &news &sport +@all", "OK").await?;
     let (mut waiter, mut news, mut sport) = (
         login(&leader, "ann pw").await?,
         login(&cluster.addr(follower, 0), "ann pw").await?,
@@ -206,16 +196,16 @@ async fn a_deleted_user_stops_waiting_and_listening_on_every_server() -> Result<
     );
     let mut sentinel = login(&cluster.sentinel_addr(follower), "ann pw").await?;
     waiter.send(&words("BLPOP jobs 0")).await?;
-    say(&mut news, "SUBSCRIBE news").await?;
-    say(&mut sport, "SUBSCRIBE sport").await?;
-    expect(&mut admin, "ACL SETUSER ann resetchannels &news", "OK").await?;
-    say(&mut admin, "PUBLISH sport secret").await?;
-    say(&mut admin, "PUBLISH news public").await?;
+    news.reply_to("SUBSCRIBE news").await?;
+    sport.reply_to("SUBSCRIBE sport").await?;
+    admin.expect_reply("ACL SETUSER ann resetchannels &news", "OK").await?;
+    admin.reply_to("PUBLISH sport secret").await?;
+    admin.reply_to("PUBLISH news public").await?;
     ensure!(is_closed(&mut sport).await && news.receive().await?.to_string().contains("public"));
-    wait::until("the client waits", async || expect(&mut admin, "CLIENT LIST", "cmd=blpop user=ann").await)
+    wait::until("the client waits", async || admin.expect_reply("CLIENT LIST", "cmd=blpop user=ann").await)
         .await?;
     let mut own = login(&leader, "ann pw").await?;
-    expect(&mut own, "ACL DELUSER ann bob", "1").await?;
+    own.expect_reply("ACL DELUSER ann bob", "1").await?;
     for connection in [&mut own, &mut waiter, &mut news, &mut sentinel] {
         ensure!(is_closed(connection).await);
     }
@@ -238,7 +228,9 @@ async fn a_file_and_a_password_count_at_the_creation_and_when_they_have_changed(
         let works = async |cluster: &mut Cluster| {
             for number in [1, 2] {
                 // A change goes through the meta group, behind any that the server has offered.
-                expect(&mut login(&cluster.addr(number, 0), credentials).await?, "ACL DELUSER none", "0")
+                login(&cluster.addr(number, 0), credentials)
+                    .await?
+                    .expect_reply("ACL DELUSER none", "0")
                     .await?;
             }
             Ok(())
@@ -264,7 +256,7 @@ async fn a_file_and_a_password_count_at_the_creation_and_when_they_have_changed(
         "ACL SETUSER cid on >pw +@all",
         "CONFIG SET requirepass second",
     ] {
-        expect(&mut admin, line, "OK").await?;
+        admin.expect_reply(line, "OK").await?;
     }
     let saved = std::fs::read_to_string(&file)?;
     ensure!(saved.contains("user bob on #") && !saved.contains(">pw"), "{saved}");
@@ -275,11 +267,11 @@ async fn a_file_and_a_password_count_at_the_creation_and_when_they_have_changed(
 
     let mut admin = login(&cluster.addr(1, 0), "second").await?;
     std::fs::write(&file, "user dan on >pw +@all\nuser eve +nope\n")?;
-    expect(&mut admin, "ACL LOAD", "users.acl:2: +nope").await?;
-    expect(&mut admin, "ACL USERS", r#"["ann", "bob", "cid", "default"]"#).await?;
+    admin.expect_reply("ACL LOAD", "users.acl:2: +nope").await?;
+    admin.expect_reply("ACL USERS", r#"["ann", "bob", "cid", "default"]"#).await?;
     std::fs::write(&file, "user dan on >pw +@all\n")?;
-    expect(&mut admin, "ACL LOAD", "OK").await?;
-    expect(&mut login(&cluster.addr(2, 0), "second").await?, "ACL USERS", r#"["dan", "default"]"#).await?;
+    admin.expect_reply("ACL LOAD", "OK").await?;
+    login(&cluster.addr(2, 0), "second").await?.expect_reply("ACL USERS", r#"["dan", "default"]"#).await?;
     cluster.stop(1).await?;
     std::fs::write(&config, std::fs::read_to_string(&config)?.replace("first", "third"))?;
     cluster.spawn(1)?;
@@ -296,7 +288,7 @@ async fn the_console_asks_for_rights_and_guesses_are_slow() -> Result<()> {
         "ACL SETUSER graphs on >pw +info",
         "CONFIG SET requirepass top-secret",
     ] {
-        expect(&mut admin, line, "OK").await?;
+        admin.expect_reply(line, "OK").await?;
     }
     let user = |name: &str| format!("X-Kvorum-User: {name}\r\nX-Kvorum-Password: pw\r\n");
     let details =
@@ -312,11 +304,11 @@ async fn the_console_asks_for_rights_and_guesses_are_slow() -> Result<()> {
     ensure!(
         began.elapsed() >= Duration::from_millis(750) && cluster.log(1).contains("authentication failed")
     );
-    expect(&mut admin, "ACL LOG", r#""count", (integer) 10, "reason", "auth""#).await?;
+    admin.expect_reply("ACL LOG", r#""count", (integer) 10, "reason", "auth""#).await?;
     let metrics = Exposition::parse(&http::get(&cluster.http_addr(1), "/metrics").await?.body)?;
     assert_eq!(metrics.value("kvorum_acl_denied_total", &[("reason", "auth")]), 10.0);
 
-    expect(&mut admin, "CONFIG SET http-auth yes", "OK").await?;
+    admin.expect_reply("CONFIG SET http-auth yes", "OK").await?;
     // graphs:pw
     let basic = "Authorization: Basic Z3JhcGhzOnB3\r\n";
     for (path, headers, expected) in [
@@ -349,8 +341,8 @@ async fn the_console_asks_for_rights_and_guesses_are_slow() -> Result<()> {
         "{}",
         replies[5]
     );
-    expect(&mut admin, "ACL GETUSER x", "nil").await?;
-    expect(&mut admin, "CONFIG GET requirepass", "top-secret").await?;
+    admin.expect_reply("ACL GETUSER x", "nil").await?;
+    admin.expect_reply("CONFIG GET requirepass", "top-secret").await?;
     let found = std::process::Command::new("grep").args(["-rl", "top-secret"]).arg(cluster.dir()).output()?;
     ensure!(found.status.code() == Some(1), "{}", String::from_utf8_lossy(&found.stdout));
     Ok(())
@@ -368,16 +360,16 @@ async fn a_blocked_client_that_loses_its_permission_gets_no_data() -> Result<()>
         cluster.connect_endpoint(2).await?,
         proxy.connect().await?,
     ];
-    say(&mut admin, "TS.ADD series 1 1").await?;
+    admin.reply_to("TS.ADD series 1 1").await?;
     for (way, mut worker) in workers.into_iter().enumerate() {
         for (command, rule) in [("BLPOP jobs 0", "-blpop"), ("TS.READ series 0 BLOCK 0 2", "resetkeys")] {
             let user = format!("worker{way}{rule}");
-            expect(&mut admin, &format!("ACL SETUSER {user} on >pw ~* &* +@all"), "OK").await?;
-            expect(&mut worker, &format!("AUTH {user} pw"), "OK").await?;
+            admin.expect_reply(&format!("ACL SETUSER {user} on >pw ~* &* +@all"), "OK").await?;
+            worker.expect_reply(&format!("AUTH {user} pw"), "OK").await?;
             worker.send(&words(command)).await?;
             let mut on_leader = Connection::open(&leader).await?;
             wait::until("it blocks", async || {
-                expect(&mut on_leader, "INFO clients", "total_blocking_keys:1").await
+                on_leader.expect_reply("INFO clients", "total_blocking_keys:1").await
             })
             .await?;
             let revoke = format!("ACL SETUSER {user} {rule}");
@@ -385,7 +377,7 @@ async fn a_blocked_client_that_loses_its_permission_gets_no_data() -> Result<()>
             assert_eq!(replies[2], Value::Integer(1), "{user} has taken the job");
             let reply = worker.receive_within(TIMEOUT).await?.context("no reply")?.to_string();
             ensure!(reply.contains("NOPERM"), "{user}: {reply}");
-            expect(&mut on_leader, "ACL LOG 1", &user).await?;
+            on_leader.expect_reply("ACL LOG 1", &user).await?;
         }
     }
     Ok(())

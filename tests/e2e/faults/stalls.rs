@@ -12,8 +12,6 @@ use kvorum_testkit::{
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
-use crate::suite::deploy::endpoint::{call, expect, next};
-
 const PAUSE: Duration = Duration::from_secs(6);
 
 /// Every kind of request that has an effect. All keys are in one slot.
@@ -62,12 +60,12 @@ impl Clients {
     /// At each address, one client is blocked with a write queued behind it.
     async fn connect(cluster: &Cluster, addresses: Vec<String>) -> Result<Clients> {
         let mut subscriber = cluster.connect_endpoint(2).await?;
-        call(&mut subscriber, "SUBSCRIBE news").await?;
+        subscriber.run("SUBSCRIBE news").await?;
         let mut clients = Clients { addresses, idle: Vec::new(), waiting: Vec::new(), subscriber };
         for address in &clients.addresses {
             for _ in 0..=ABANDONED.len() {
                 let mut client = connect(address).await?;
-                expect(&mut client, "INCR {k}early => (integer)").await?;
+                client.expect("INCR {k}early => (integer)").await?;
                 clients.idle.push(client);
             }
             let mut blocked = clients.idle.pop().context("there is one")?;
@@ -97,11 +95,10 @@ impl Clients {
         }
         // A new client is served, behind anything that the process could still have sent.
         let last = self.addresses.last().context("there is one")?;
-        let served = async || expect(&mut connect(last).await?, "INCR {k}early => (integer)").await;
+        let served = async || connect(last).await?.expect("INCR {k}early => (integer)").await;
         wait::until("a new client is served", served).await?;
-        expect(&mut connect(last).await?, "EXISTS {k}late => (integer) 0\nPUBLISH news new => (integer)")
-            .await?;
-        let message = next(&mut self.subscriber).await?;
+        connect(last).await?.expect("EXISTS {k}late => (integer) 0\nPUBLISH news new => (integer)").await?;
+        let message = self.subscriber.next_reply().await?;
         ensure!(message.contains("\"new\""), "{message}");
         Ok(())
     }
@@ -116,7 +113,7 @@ async fn pause_server(shape: Shape) -> Result<()> {
         let mut clients = Clients::connect(&cluster, addresses).await?;
         // These wait inside the server, where the pause of its clients ends during its own.
         let mut operator = cluster.connect(1, shard).await?;
-        expect(&mut operator, "CLIENT PAUSE 3000 WRITE => OK").await?;
+        operator.expect("CLIENT PAUSE 3000 WRITE => OK").await?;
         for address in &clients.addresses {
             let mut held = connect(address).await?;
             held.send_raw(b"PING\r\nINCR {k}late\r\n").await?;
@@ -189,7 +186,7 @@ async fn the_only_server_and_a_proxy_without_a_limit_keep_their_clients() -> Res
     let mut clients =
         [cluster.connect(1, 0).await?, cluster.connect_endpoint(1).await?, proxy.connect().await?];
     for client in &mut clients {
-        expect(client, "INCR n => (integer)").await?;
+        client.expect("INCR n => (integer)").await?;
     }
     cluster.freeze(1)?;
     proxy.freeze()?;
@@ -197,7 +194,7 @@ async fn the_only_server_and_a_proxy_without_a_limit_keep_their_clients() -> Res
     cluster.thaw(1)?;
     proxy.thaw()?;
     for client in &mut clients {
-        expect(client, "INCR n => (integer)").await?;
+        client.expect("INCR n => (integer)").await?;
     }
     Ok(())
 }
@@ -208,28 +205,28 @@ async fn servers_without_a_majority_let_go_of_their_clients_but_a_proxy_does_not
     let proxy = Proxy::start(&cluster, &[]).await?;
     let mut proxied = proxy.connect().await?;
     let mut direct = [cluster.connect_endpoint(1).await?, cluster.connect(1, 0).await?];
-    assert_eq!(call(&mut proxied, "INCR n").await?, Value::Integer(1));
+    assert_eq!(proxied.run("INCR n").await?, Value::Integer(1));
     cluster.kill_together(&[2, 3])?;
     for client in &mut direct {
         assert_closed(client).await;
     }
     assert!(disconnections(&cluster.http_addr(1), "partition").await? >= 2.0);
     let mut refused = cluster.connect_endpoint(1).await?;
-    expect(&mut refused, &format!("ECHO hello => data port {} for diagnosis", cluster.base_port(1))).await?;
+    refused.expect(&format!("ECHO hello => data port {} for diagnosis", cluster.base_port(1))).await?;
     assert_closed(&mut refused).await;
-    expect(&mut cluster.connect(1, 0).await?, "ECHO hello => hello").await?;
+    cluster.connect(1, 0).await?.expect("ECHO hello => hello").await?;
     let status =
         cluster.kvorum(&["cluster", "status", "--json", "--server", &cluster.leader_port(1)]).output()?;
     ensure!(String::from_utf8_lossy(&status.stdout).contains("cluster_id"), "{status:?}");
 
     cluster.kill(1)?;
     sleep(Duration::from_secs(repetitions(0, 60))).await;
-    expect(&mut proxied, "GET n => CLUSTERDOWN").await?;
+    proxied.expect("GET n => CLUSTERDOWN").await?;
     for server in 1..=3 {
         cluster.spawn(server)?;
     }
-    let is_served = async || expect(&mut proxied, "GET n => \"1\"").await;
+    let is_served = async || proxied.expect("GET n => \"1\"").await;
     wait::until("the proxy's client is served", is_served).await?;
-    let is_open = async || expect(&mut cluster.connect_endpoint(1).await?, "GET n => \"1\"").await;
+    let is_open = async || cluster.connect_endpoint(1).await?.expect("GET n => \"1\"").await;
     wait::until("the endpoint accepts clients", is_open).await
 }

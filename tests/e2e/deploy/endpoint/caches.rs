@@ -7,7 +7,7 @@ use kvorum_testkit::client::connection::words;
 use kvorum_testkit::wait::{TIMEOUT, until};
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 
-use super::{call, start};
+use super::start;
 use crate::suite::operate::reshard::operate;
 
 /// Most scripts of EVAL on a shard.
@@ -17,8 +17,8 @@ const SCRIPTS: usize = 500;
 async fn cache(addr: &str, keys: &[String]) -> Result<Connection> {
     let mut client = Connection::open(addr).await?;
     client.hello3().await?;
-    call(&mut client, "CLIENT TRACKING ON").await?;
-    call(&mut client, &format!("MGET {}", keys.join(" "))).await?;
+    client.run("CLIENT TRACKING ON").await?;
+    client.run(&format!("MGET {}", keys.join(" "))).await?;
     Ok(client)
 }
 
@@ -49,7 +49,7 @@ async fn a_cache_that_ignores_the_null_invalidation_stays_fresh() -> Result<()> 
             _ => drop(operate(&cluster, change)?),
         }
         let mset = format!("MSET {} new", keys.join(" new "));
-        assert_eq!(call(&mut writer, &mset).await?, Value::ok());
+        assert_eq!(writer.run(&mset).await?, Value::ok());
         for mut client in clients {
             await_invalidations(&mut client, &keys).await.context(change)?;
         }
@@ -80,8 +80,8 @@ async fn expect_scripts(cluster: &Cluster, shard: u16, shas: &[String], known: &
     let expected = Value::Array(known.iter().map(|is_known| Value::Integer((*is_known).into())).collect());
     until(&format!("shard {shard} has its scripts"), async || {
         let mut follower = cluster.connect(cluster.follower_of(shard).await?, shard).await?;
-        call(&mut follower, "READONLY").await?;
-        let found = call(&mut follower, &format!("SCRIPT EXISTS {}", shas.join(" "))).await?;
+        follower.run("READONLY").await?;
+        let found = follower.run(&format!("SCRIPT EXISTS {}", shas.join(" "))).await?;
         ensure!(found == expected, "{found}");
         Ok(())
     })
@@ -108,7 +108,7 @@ async fn scripts_follow_their_slots_and_two_full_shards_merge() -> Result<()> {
     }
 
     for server in cluster.numbers() {
-        assert_eq!(call(&mut cluster.connect(server, 1).await?, "SAVE").await?, Value::ok());
+        assert_eq!(cluster.connect(server, 1).await?.run("SAVE").await?, Value::ok());
     }
     cluster.kill_together(&[1, 2, 3])?;
     for server in cluster.numbers() {

@@ -11,7 +11,7 @@ use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Proxy, Shape, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
-use super::{call, sharded, standalone, start};
+use super::{sharded, standalone, start};
 
 /// Sends inline commands separated by `;`, closes the sending half, and returns all reply lines.
 async fn converse(addr: &str, requests: &str) -> Result<String> {
@@ -27,14 +27,14 @@ async fn converse_on(mut stream: TcpStream, requests: &str) -> Result<String> {
 }
 
 async fn expect_error(client: &mut Connection, request: &str, class: &str) -> Result<()> {
-    let reply = call(client, request).await?;
+    let reply = client.run(request).await?;
     ensure!(reply.error().is_some_and(|error| error.starts_with(class)), "{request}: {reply}");
     Ok(())
 }
 
 async fn await_blocked(observer: &mut Connection) -> Result<()> {
     let is_blocked =
-        async || call(observer, "CLIENT LIST").await.is_ok_and(|list| list.to_string().contains("b db="));
+        async || observer.run("CLIENT LIST").await.is_ok_and(|list| list.to_string().contains("b db="));
     wait::until("a client is blocked", is_blocked).await
 }
 
@@ -64,16 +64,16 @@ async fn a_connection_keeps_its_state_and_order_across_shards() -> Result<()> {
     ensure!(client.pipeline(&requests).await?.into_iter().eq((0..3000).map(|n| Value::Integer(n / 10 + 1))));
 
     let mut admin = cluster.connect_endpoint(2).await?;
-    let id = call(&mut client, "CLIENT ID").await?.integer().context("an ID")?;
+    let id = client.run("CLIENT ID").await?.integer().context("an ID")?;
     client.hello3().await?;
-    call(&mut client, "SUBSCRIBE room").await?;
+    client.run("SUBSCRIBE room").await?;
     client.send_raw(b"INCR d\r\nPUBLISH room hello\r\nBLPOP q 0\r\n").await?;
     for expected in ["1", "1", "hello"] {
         let reply = client.receive_within(TIMEOUT).await?.context("a message passes a blocked command")?;
         ensure!(reply.to_string().contains(expected), "{reply}");
     }
     await_blocked(&mut admin).await?;
-    assert_eq!(call(&mut admin, &format!("CLIENT UNBLOCK {id} ERROR")).await?, Value::Integer(1));
+    assert_eq!(admin.run(&format!("CLIENT UNBLOCK {id} ERROR")).await?, Value::Integer(1));
     ensure!(client.receive().await?.error().is_some_and(|error| error.starts_with("UNBLOCKED")));
 
     attached_clients_keep_their_user(&cluster, &mut admin).await?;
@@ -83,13 +83,13 @@ async fn a_connection_keeps_its_state_and_order_across_shards() -> Result<()> {
 }
 
 async fn attached_clients_keep_their_user(cluster: &Cluster, admin: &mut Connection) -> Result<()> {
-    call(admin, "ACL SETUSER shop on >pw ~shop:* +@read +@scripting").await?;
+    admin.run("ACL SETUSER shop on >pw ~shop:* +@read +@scripting").await?;
     let mut shop = cluster.connect(2, 0).await?;
     let requests = ["AUTH shop pw", "KVORUM ATTACH", "EXISTS shop:{a} shop:{b}"].map(words);
     assert_eq!(shop.pipeline(&requests).await?, [Value::ok(), Value::ok(), Value::Integer(0)]);
     expect_error(&mut shop, "MGET shop:1 a", "NOPERM").await?;
     expect_error(&mut shop, "EVAL return 2 test1 test2", "CROSSSLOT").await?;
-    call(admin, "ACL DELUSER shop").await?;
+    admin.run("ACL DELUSER shop").await?;
     ensure!(shop.receive_within(TIMEOUT).await.is_err());
     Ok(())
 }
@@ -106,9 +106,9 @@ async fn slow_clients_stall_only_themselves(cluster: &Cluster, other: &mut Conne
     // Connections take turns among the threads, so some of these share the slow client's link.
     for count in 1..=32 {
         let mut client = cluster.connect_endpoint(2).await?;
-        assert_eq!(call(&mut client, "INCR {large}n").await?, Value::Integer(count));
+        assert_eq!(client.run("INCR {large}n").await?, Value::Integer(count));
     }
-    assert_eq!(call(other, "EXISTS {large}done").await?, Value::Integer(0));
+    assert_eq!(other.run("EXISTS {large}done").await?, Value::Integer(0));
     for _ in 1..READS {
         ensure!(slow.receive().await? == Value::bulk(&value));
     }
@@ -117,7 +117,7 @@ async fn slow_clients_stall_only_themselves(cluster: &Cluster, other: &mut Conne
     other.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0"]).await?;
     slow.send(&words(&format!("MGET{}", " large".repeat(50)))).await?;
     ensure!(slow.receive_within(TIMEOUT).await.is_err());
-    assert_eq!(call(other, "EXISTS large").await?, Value::Integer(1));
+    assert_eq!(other.run("EXISTS large").await?, Value::Integer(1));
     Ok(())
 }
 
@@ -143,20 +143,20 @@ async fn a_dead_shard_stalls_only_its_clients() -> Result<()> {
 
     // Server 3 has no replica. Its base port acts as the first shard's leader.
     let mut client = cluster.connect_endpoint(3).await?;
-    assert_eq!(call(&mut client, &format!("MSET {near} 0 {far} 0")).await?, Value::ok());
+    assert_eq!(client.run(&format!("MSET {near} 0 {far} 0")).await?, Value::ok());
     let mut seed = cluster.connect(3, 0).await?;
-    assert_eq!(call(&mut seed, "CLUSTER SLOTS").await?.items().map(<[Value]>::len), Some(2));
-    ensure!(call(&mut seed, "INFO cluster").await?.to_string().contains("cluster_enabled:1"));
-    ensure!(call(&mut seed, "HELLO 2").await?.to_string().contains("cluster"));
-    assert_eq!(call(&mut seed, &format!("INCR {near}")).await?, Value::Integer(1));
-    assert_eq!(call(&mut seed, "DBSIZE").await?, Value::Integer(1));
+    assert_eq!(seed.run("CLUSTER SLOTS").await?.items().map(<[Value]>::len), Some(2));
+    ensure!(seed.reply_to("INFO cluster").await?.contains("cluster_enabled:1"));
+    ensure!(seed.reply_to("HELLO 2").await?.contains("cluster"));
+    assert_eq!(seed.run(&format!("INCR {near}")).await?, Value::Integer(1));
+    assert_eq!(seed.run("DBSIZE").await?, Value::Integer(1));
     expect_error(&mut seed, &format!("INCR {far}"), "MOVED").await?;
 
     cluster.kill(2)?;
     let mut held = cluster.connect_endpoint(3).await?;
     held.send(&["INCR", &far]).await?;
     for count in 2..20 {
-        assert_eq!(call(&mut client, &format!("INCR {near}")).await?, Value::Integer(count));
+        assert_eq!(client.run(&format!("INCR {near}")).await?, Value::Integer(count));
     }
     assert_eq!(held.receive_within(Duration::from_millis(200)).await?, None);
     assert_eq!(converse(&cluster.leader_port(3), "PING").await?, "+PONG");
@@ -164,9 +164,9 @@ async fn a_dead_shard_stalls_only_its_clients() -> Result<()> {
     assert_eq!(converse(&cluster.leader_port(3), &format!("INCR {far}")).await?, "");
     cluster.spawn(2)?;
     assert_eq!(held.receive_within(TIMEOUT).await?, Some(Value::Integer(1)));
-    assert_eq!(call(&mut client, &format!("INCR {far}")).await?, Value::Integer(2));
+    assert_eq!(client.run(&format!("INCR {far}")).await?, Value::Integer(2));
 
-    call(&mut client, "CONFIG SET failover-hold-ms 300").await?;
+    client.run("CONFIG SET failover-hold-ms 300").await?;
     cluster.kill(1)?;
     cluster.kill(2)?;
     await_failed_health_check(&cluster, 3).await
@@ -195,14 +195,14 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
     worker.send_raw(b"RPUSH jobs").await?;
     let mut tracker = cluster.connect(former, 0).await?;
     tracker.hello3().await?;
-    call(&mut tracker, "CLIENT TRACKING ON").await?;
+    tracker.run("CLIENT TRACKING ON").await?;
     tracker.send_raw(b"GET").await?;
     cluster.transfer(0, next).await?;
 
-    assert_eq!(call(&mut client, "EXEC").await?, Value::Array(vec![Value::Integer(1)]));
+    assert_eq!(client.run("EXEC").await?, Value::Array(vec![Value::Integer(1)]));
     let reply = blocked.receive_within(TIMEOUT).await?.context("XREAD is still blocked")?;
     ensure!(reply.error().is_some_and(|error| error.starts_with("READONLY")), "{reply}");
-    ensure!(call(&mut blocked, "PING").await.is_err());
+    ensure!(blocked.run("PING").await.is_err());
     assert_eq!(worker.ask_within(TIMEOUT, b" one\r\n").await?, Value::Integer(1));
     let replies = worker
         .pipeline(&["WAIT 2 0", "BLPOP jobs 0", "MULTI", "INCR m", "ECHO x", "EXEC"].map(words))
@@ -219,7 +219,7 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
 
     let file = cluster.dir().join("dump.rdb");
     succeed(cluster.kvorum(&["export", "--from", &cluster.leader_port(former), "--to"]).arg(&file))?;
-    call(&mut client, "FLUSHALL").await?;
+    client.run("FLUSHALL").await?;
     succeed(cluster.kvorum(&["import", "--to", &cluster.leader_port(former), "--from"]).arg(&file))?;
     let itself = format!("redis://{}", cluster.leader_port(next));
     let import = succeed(&mut cluster.kvorum(&[
@@ -231,9 +231,9 @@ async fn standalone_clients_continue_after_a_leader_transfer() -> Result<()> {
         &itself,
     ]));
     ensure!(import.as_ref().is_err_and(|error| format!("{error:#}").contains("is the target")), "{import:?}");
-    assert_eq!(call(&mut client, "GET n").await?, Value::bulk("1"));
+    assert_eq!(client.run("GET n").await?, Value::bulk("1"));
 
-    call(&mut client, "CONFIG SET failover-hold-ms 300").await?;
+    client.run("CONFIG SET failover-hold-ms 300").await?;
     cluster.inflict(&Fault::Cut(vec![(former, next), (next, former)]))?;
     expect_error(&mut client, "GET n", "CLUSTERDOWN").await?;
     await_failed_health_check(&cluster, former).await
@@ -285,7 +285,7 @@ async fn pipelined_watches_need_no_round_trip(cluster: &Cluster, leader: u16, fo
     ] {
         assert_eq!(converse(&endpoint, requests).await?, expected, "{requests}");
     }
-    let stats = call(&mut cluster.connect(leader, 0).await?, "INFO commandstats").await?;
+    let stats = cluster.connect(leader, 0).await?.run("INFO commandstats").await?;
     ensure!(!stats.text().context("INFO is a text")?.contains("cmdstat_watch"), "{stats}");
     let conflict = converse(&endpoint, "WATCH w;INCR w;WATCH w;MULTI;INCR w;EXEC").await?;
     assert_eq!(conflict, "+OK :5 +OK +OK +QUEUED *-1");
@@ -301,13 +301,13 @@ async fn clients_can_connect_before_the_cluster_exists() -> Result<()> {
         wait::until("the endpoint listens", async || cluster.connect_endpoint(1).await.ok()).await?;
     let replies = converse(&cluster.leader_port(1), "CONFIG SET failover-hold-ms 50;SELECT 1;INCR n").await?;
     assert_eq!(replies, "+OK -CLUSTERDOWN The cluster is down");
-    call(&mut early, "CONFIG SET failover-hold-ms 60000").await?;
+    early.run("CONFIG SET failover-hold-ms 60000").await?;
     early.send(&words("SELECT 1")).await?;
     succeed(&mut cluster.create())?;
     assert_eq!(early.receive().await?, Value::ok());
-    assert_eq!(call(&mut early, "MSETNX a 1 b 1").await?, Value::Integer(1));
+    assert_eq!(early.run("MSETNX a 1 b 1").await?, Value::Integer(1));
 
-    call(&mut early, "CONFIG SET maxclients 1 timeout 1").await?;
+    early.run("CONFIG SET maxclients 1 timeout 1").await?;
     let refusal = cluster.connect_endpoint(1).await?.receive().await?;
     ensure!(refusal.error().is_some_and(|error| error.contains("max number of clients")), "{refusal}");
     ensure!(early.receive_within(TIMEOUT).await.is_err(), "idle clients are disconnected");
@@ -320,10 +320,10 @@ async fn messages_between_writes_cost_no_log_entries() -> Result<()> {
     let cluster = start(Shape::standalone(1, "quorum-memory"), &[]).await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
     let mut subscriber = cluster.connect_endpoint(1).await?;
-    call(&mut subscriber, "SUBSCRIBE room").await?;
+    subscriber.run("SUBSCRIBE room").await?;
     let mut leader = cluster.connect(1, 0).await?;
     let mut log_index = async || -> Result<u64> {
-        let info = call(&mut leader, "INFO replication").await?;
+        let info = leader.run("INFO replication").await?;
         let text = info.text().context("INFO is a text")?;
         Ok(text
             .lines()

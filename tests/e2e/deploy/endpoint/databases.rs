@@ -12,7 +12,7 @@ use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 use tokio::net::UnixStream;
 
 use super::proxy::HOLD;
-use super::{call, expect, next, start};
+use super::start;
 use crate::suite::operate::reshard::operate;
 
 /// The keys `a`, `b` and `c` have slots of different shards.
@@ -67,13 +67,13 @@ const LIMITS: &str = r#"
 
 /// Database 2 is on another shard than database 1.
 const ALL_SHARDS: &str = r"
-    SELECT 2; FUNCTION LOAD #!lua~name=lib\nredis.register_function('f',function()return(8)end) => lib
+    SELECT 2; FUNCTION LOAD `#!lua name=lib\nredis.register_function('f',function()return(8)end)` => lib
     SELECT 1; FCALL f 2 a b => (integer) 8
     FUNCTION FLUSH; SELECT 2; FCALL f 0 => Function not found";
 
 async fn connect(addr: &str, db: u16) -> Result<Connection> {
     let mut client = Connection::open(addr).await?;
-    expect(&mut client, &format!("SELECT {db} => OK")).await?;
+    client.expect(&format!("SELECT {db} => OK")).await?;
     Ok(client)
 }
 
@@ -96,11 +96,11 @@ async fn a_pinned_database_is_one_redis() -> Result<()> {
     ];
     for (via, client) in &mut clients {
         for script in [STANDALONE_SEMANTICS, LIMITS, ALL_SHARDS] {
-            expect(client, script).await.context(*via)?;
+            client.expect(script).await.context(*via)?;
         }
         scripts_reach_other_shards(client).await?;
         wait::until("INFO lists all databases", async || {
-            let databases = listed(&call(client, "INFO keyspace").await?);
+            let databases = listed(&client.run("INFO keyspace").await?);
             ensure!(databases == ["db0:keys=1", "db1:keys=2", "db2:keys=1"], "{databases:?}");
             Ok(())
         })
@@ -120,22 +120,20 @@ async fn a_pinned_database_is_one_redis() -> Result<()> {
              SELECT 3; DBSIZE => (integer) 0
              SELECT 0; DBSIZE => (integer) 0"
         );
-        expect(client, &script).await?;
+        client.expect(&script).await?;
     }
     let debugged = &mut connect(&cluster.leader_port(1), 1).await?;
-    expect(
-        debugged,
-        "SET b mine; SCRIPT DEBUG YES; EVAL return(redis.call('get','b')) 2 a b => Stopped at 1",
-    )
-    .await?;
-    expect(debugged, "continue => endsession").await?;
-    assert_eq!(next(debugged).await?, "\"mine\"");
+    debugged
+        .expect("SET b mine; SCRIPT DEBUG YES; EVAL return(redis.call('get','b')) 2 a b => Stopped at 1")
+        .await?;
+    debugged.expect("continue => endsession").await?;
+    assert_eq!(debugged.next_reply().await?, "\"mine\"");
 
     let monitor = &mut proxy.connect().await?;
-    expect(monitor, "MONITOR => OK").await?;
-    expect(&mut connect(&cluster.leader_port(1), 5).await?, "MSET a 1 b 2 => OK").await?;
+    monitor.expect("MONITOR => OK").await?;
+    connect(&cluster.leader_port(1), 5).await?.expect("MSET a 1 b 2 => OK").await?;
     let shown = loop {
-        let line = next(monitor).await?;
+        let line = monitor.next_reply().await?;
         if line.contains("MSET") {
             break line;
         }
@@ -147,23 +145,23 @@ async fn a_pinned_database_is_one_redis() -> Result<()> {
 /// EVAL leaves a script on one shard only.
 async fn scripts_reach_other_shards(client: &mut Connection) -> Result<()> {
     let source = "return(redis.sha1hex(ARGV[1]))";
-    let sha = call(client, &format!("EVAL {source} 0 {source}")).await?.text().context("a SHA-1")?;
+    let sha = client.run(&format!("EVAL {source} 0 {source}")).await?.text().context("a SHA-1")?;
     let script = format!(
         "SELECT 1; EVALSHA {sha} 2 a b {source} => {sha}
          SELECT 3; MULTI; EVALSHA {sha} 0 {source}; EXEC => {sha}
          SCRIPT FLUSH; SELECT 2; EVALSHA {sha} 0 => NOSCRIPT
          SCRIPT LOAD {source}; SELECT 1; SCRIPT EXISTS {sha} => [(integer) 1]"
     );
-    expect(client, &script).await
+    client.expect(&script).await
 }
 
 async fn data_ports_see_one_database(cluster: &Cluster) -> Result<()> {
     let released = "SELECT 1 => ERR SELECT is not allowed in cluster mode\nCONFIG GET databases => \"1\"";
     let port = &mut cluster.connect(1, 1).await?;
-    expect(port, released).await?;
-    assert_eq!(call(port, "SWAPDB 0 1").await?.error(), Some("ERR SWAPDB is not allowed in cluster mode"));
-    assert_eq!(call(port, "SELECT 1").await?.error(), Some("ERR SELECT is not allowed in cluster mode"));
-    assert_eq!(listed(&call(port, "INFO keyspace").await?), [""; 0]);
+    port.expect(released).await?;
+    assert_eq!(port.run("SWAPDB 0 1").await?.error(), Some("ERR SWAPDB is not allowed in cluster mode"));
+    assert_eq!(port.run("SELECT 1").await?.error(), Some("ERR SELECT is not allowed in cluster mode"));
+    assert_eq!(listed(&port.run("INFO keyspace").await?), [""; 0]);
     Ok(())
 }
 
@@ -199,23 +197,22 @@ impl Clients {
             addr,
         };
         let source = format!("redis.call('rpush','{name}:b','job')return(redis.sha1hex(ARGV[1]))");
-        let loaded = call(&mut clients.working, &format!("EVAL {source} 0 {source}")).await?;
+        let loaded = clients.working.run(&format!("EVAL {source} 0 {source}")).await?;
         clients.sha = loaded.text().context("a SHA-1")?;
-        expect(&mut clients.working, &format!("DEL {name}:b; WATCH {name}:watched => OK")).await?;
-        expect(&mut clients.enqueuing, &format!("WATCH {name}:new => OK")).await?;
+        clients.working.expect(&format!("DEL {name}:b; WATCH {name}:watched => OK")).await?;
+        clients.enqueuing.expect(&format!("WATCH {name}:new => OK")).await?;
         clients.scan().await?;
         clients.caching.hello3().await?;
-        expect(&mut clients.caching, &format!("CLIENT TRACKING ON; GET {name}:cached => (nil)")).await?;
-        expect(&mut clients.listening, &format!("SUBSCRIBE __keyspace@1__:{name}:cached => subscribe"))
-            .await?;
+        clients.caching.expect(&format!("CLIENT TRACKING ON; GET {name}:cached => (nil)")).await?;
+        clients.listening.expect(&format!("SUBSCRIBE __keyspace@1__:{name}:cached => subscribe")).await?;
         for (client, command) in [
             (&mut clients.popping, format!("BLPOP {name}:a {name}:b 0")),
             (&mut clients.reading, format!("XREAD BLOCK 0 STREAMS {name}:x {name}:y $ 0")),
         ] {
-            let id = call(client, "CLIENT ID").await?.integer().context("an ID")?;
+            let id = client.run("CLIENT ID").await?.integer().context("an ID")?;
             client.send(&words(&command)).await?;
             wait::until("the client is blocked", async || {
-                let line = call(&mut clients.working, &format!("CLIENT LIST ID {id}")).await?.to_string();
+                let line = clients.working.reply_to(&format!("CLIENT LIST ID {id}")).await?;
                 ensure!(line.contains(" flags=b"), "{line}");
                 Ok(())
             })
@@ -225,7 +222,7 @@ impl Clients {
     }
 
     async fn scan(&mut self) -> Result<()> {
-        let reply = call(&mut self.working, &format!("SCAN {} MATCH scanned:* COUNT 5", self.cursor)).await?;
+        let reply = self.working.run(&format!("SCAN {} MATCH scanned:* COUNT 5", self.cursor)).await?;
         let Some([cursor, keys]) = reply.items() else { anyhow::bail!("SCAN: {reply}") };
         self.cursor = cursor.text().context("a cursor")?;
         self.scanned.extend(keys.items().into_iter().flatten().filter_map(Value::text));
@@ -238,14 +235,14 @@ impl Clients {
              XADD {name}:y 1 k v; SET {name}:cached 1; SET {name}:watched 1 => OK",
             self.sha
         );
-        expect(&mut connect(&self.addr, 1).await?, &script).await?;
-        assert_eq!(next(&mut self.popping).await?, format!("[\"{name}:b\", \"job\"]"));
-        assert!(next(&mut self.reading).await?.contains("1-0"));
-        assert!(next(&mut self.listening).await?.ends_with("\"set\"]"));
-        assert!(next(&mut self.caching).await?.contains(&format!("{name}:cached")));
-        expect(&mut self.listening, "PING => pong").await?;
-        expect(&mut self.working, "MULTI; MSET a 1 b 1; EXEC => (nil)").await?;
-        expect(&mut self.enqueuing, &format!("MULTI; SET {name}:new 1; EXEC => [OK]")).await?;
+        connect(&self.addr, 1).await?.expect(&script).await?;
+        assert_eq!(self.popping.next_reply().await?, format!("[\"{name}:b\", \"job\"]"));
+        assert!(self.reading.next_reply().await?.contains("1-0"));
+        assert!(self.listening.next_reply().await?.ends_with("\"set\"]"));
+        assert!(self.caching.next_reply().await?.contains(&format!("{name}:cached")));
+        self.listening.expect("PING => pong").await?;
+        self.working.expect("MULTI; MSET a 1 b 1; EXEC => (nil)").await?;
+        self.enqueuing.expect(&format!("MULTI; SET {name}:new 1; EXEC => [OK]")).await?;
         while self.cursor != "0" {
             self.scan().await?;
         }
@@ -264,7 +261,7 @@ async fn clients_do_not_notice_a_move_or_a_failover_of_their_database() -> Resul
     let home_key = key_in("home", 0, |slot| slot == home);
     let fill: String =
         (0..SCANNED_KEYS).flat_map(|n| [" scanned:", &n.to_string(), " v"].map(str::to_owned)).collect();
-    expect(&mut connect(&proxy.addr(), 1).await?, &format!("MSET{fill} => OK")).await?;
+    connect(&proxy.addr(), 1).await?.expect(&format!("MSET{fill} => OK")).await?;
     // The proxy keeps its subscriptions at this server.
     let survivor = super::proxy::home_server(&cluster, &mut proxy.connect().await?).await?;
     let victim = survivor % 3 + 1;
@@ -296,7 +293,7 @@ async fn open_connections_and_links_learn_that_databases_are_enabled() -> Result
                       SELECT 0; CONFIG GET databases => \"1\"
                       RENAME a b => CROSSSLOT
                       MULTI; GET a; SELECT 1 => QUEUED";
-        expect(client, script).await?;
+        client.expect(script).await?;
     }
     wait::until("both logs name the remedy", async || {
         [proxy.log(), cluster.log(1)]
@@ -321,7 +318,7 @@ async fn open_connections_and_links_learn_that_databases_are_enabled() -> Result
         let script = "EXEC => discarded because of: SELECT of another database in a transaction
                       SELECT 1; MSET a 1 b 2; RENAME a b => OK
                       CONFIG GET databases => \"16\"";
-        expect(client, script).await?;
+        client.expect(script).await?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use kvorum_testkit::client::slots::slot_of;
 use kvorum_testkit::wait::TIMEOUT;
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Proxy, Shape, Value};
 
-use super::{call, sharded, start};
+use super::{sharded, start};
 use crate::suite::operate::reshard::operate;
 
 /// Long enough that a busy machine causes no election, which would invalidate all keys.
@@ -172,7 +172,7 @@ async fn notifications_and_monitor_cover_the_cluster_once() -> Result<()> {
     say(&mut writer, "ACL SETUSER reader on >secret ~* +@read", "OK").await?;
     say(&mut proxied, "AUTH reader secret", "OK").await?;
     for command in ["MONITOR", "PSUBSCRIBE *", "CLIENT TRACKING ON BCAST"] {
-        let reply = call(&mut proxied, command).await?;
+        let reply = proxied.run(command).await?;
         ensure!(reply.error().is_some_and(|error| error.starts_with("NOPERM")), "{command}: {reply}");
     }
     check_evicted_keys(cluster.connect_endpoint(1).await?, &mut writer, &keys).await
@@ -249,12 +249,10 @@ async fn check_revocation(cluster: &Cluster, proxy: &Proxy) -> Result<()> {
 
 async fn check_redirection(cluster: &Cluster, from: &str, to: &str, key: &str) -> Result<()> {
     let mut receiver = Connection::open(to).await?;
-    let id = call(&mut receiver, "CLIENT ID").await?.integer().context("no ID")?;
+    let id = receiver.run("CLIENT ID").await?.integer().context("no ID")?;
     say(&mut receiver, "SUBSCRIBE __redis__:invalidate", "1").await?;
     let mut reader = tracking_client(from, &format!("REDIRECT {id}")).await?;
-    ensure!(
-        call(&mut reader, &format!("CLIENT TRACKING ON REDIRECT {}", id + 9999)).await?.error().is_some()
-    );
+    ensure!(reader.run(&format!("CLIENT TRACKING ON REDIRECT {}", id + 9999)).await?.error().is_some());
     say(&mut reader, &format!("GET {key}"), "_").await?;
     run_directly(cluster, &format!("SET {key} 1")).await;
     expect(&mut receiver, &format!("message __redis__:invalidate {key}")).await

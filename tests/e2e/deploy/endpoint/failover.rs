@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 use kvorum_testkit::fault::SIDECAR;
 use kvorum_testkit::{Fault, Nemesis, Proxy, Shape, Value, wait};
 
-use super::{call, sharded, standalone, start};
+use super::{sharded, standalone, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_connection_outlives_each_kind_of_failover() -> Result<()> {
@@ -16,9 +16,9 @@ async fn an_idle_connection_outlives_each_kind_of_failover() -> Result<()> {
         for (round, fault) in (1..).zip(faults) {
             cluster.heal()?;
             cluster.transfer(0, 2).await?;
-            assert_eq!(call(&mut client, &increment).await?, Value::Integer(2 * round - 1));
+            assert_eq!(client.run(&increment).await?, Value::Integer(2 * round - 1));
             cluster.inflict(&fault)?;
-            assert_eq!(call(&mut client, &increment).await?, Value::Integer(2 * round), "{fault:?}");
+            assert_eq!(client.run(&increment).await?, Value::Integer(2 * round), "{fault:?}");
         }
     }
     Ok(())
@@ -51,7 +51,7 @@ async fn a_former_leader_that_cannot_reach_its_successor_disconnects_its_clients
     let mut cluster = standalone(&[]).await?;
     cluster.transfer(0, 1).await?;
     let mut client = cluster.connect(1, 0).await?;
-    call(&mut client, "CONFIG SET failover-hold-ms 1000").await?;
+    client.run("CONFIG SET failover-hold-ms 1000").await?;
     // With an incomplete request, the client is never closed for being idle.
     client.send_raw(b"INCR").await?;
     cluster.transfer(0, 2).await?;
@@ -69,10 +69,10 @@ async fn proxies_learn_whether_the_cluster_has_the_adaptive_hold() -> Result<()>
     let cluster = start(Shape::standalone(1, "none"), &[]).await?;
     let mut client = cluster.connect(1, 0).await?;
     for is_on in [true, false] {
-        let status = call(&mut client, "KVORUM STATUS").await?;
+        let status = client.run("KVORUM STATUS").await?;
         let json = status.items().and_then(|items| items.get(1)?.text()).unwrap_or_default();
         assert!(json.contains(&format!(r#""adaptive_hold":{is_on}"#)), "{status}");
-        assert_eq!(call(&mut client, "CONFIG SET adaptive-failover-hold no").await?, Value::ok());
+        assert_eq!(client.run("CONFIG SET adaptive-failover-hold no").await?, Value::ok());
     }
     Ok(())
 }

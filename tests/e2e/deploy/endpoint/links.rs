@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Shape, Value};
 
-use super::{call, start};
+use super::start;
 
 const PING: u8 = 6;
 const NOT_RUN: &str = "\x01";
@@ -45,7 +45,7 @@ fn transaction(name: &str, header: [u8; 2], line: &str) -> Vec<u8> {
 
 async fn log_in(cluster: &Cluster, user: &str) -> Result<Connection> {
     let mut connection = cluster.connect(1, 0).await?;
-    assert_eq!(call(&mut connection, &format!("AUTH {user} secret")).await?, Value::ok());
+    assert_eq!(connection.run(&format!("AUTH {user} secret")).await?, Value::ok());
     Ok(connection)
 }
 
@@ -58,7 +58,7 @@ impl Link {
     async fn open(cluster: &Cluster, user: &str) -> Result<Link> {
         let mut link =
             Link { connection: log_in(cluster, user).await?, key: Vec::new(), number: 0, scope: ONE_SLOT };
-        assert_eq!(call(&mut link.connection, "KVORUM LINK 1").await?, Value::ok());
+        assert_eq!(link.connection.run("KVORUM LINK 1").await?, Value::ok());
         link.write(&[2, 0, 0]).await?;
         link.opened().await?;
         Ok(link)
@@ -149,7 +149,7 @@ async fn links_are_validated_authorized_and_bounded() -> Result<()> {
     for user in
         ["admin on >secret ~* &* +@all", "app on >secret ~app* +@string +eval +publish", "default off"]
     {
-        assert_eq!(call(&mut setup, &format!("ACL SETUSER {user}")).await?, Value::ok());
+        assert_eq!(setup.run(&format!("ACL SETUSER {user}")).await?, Value::ok());
     }
     let admin = &mut log_in(&cluster, "admin").await?;
     the_handshake_is_checked(&cluster, admin).await?;
@@ -169,7 +169,7 @@ async fn large_values_wait_for_memory() -> Result<()> {
     let shape = Shape { servers: 1, shards: 1, ..Shape::default() };
     let cluster = start(shape, &["server-memory = \"128mb\"", "read-mode = \"lease\""]).await?;
     let mut admin = cluster.connect(1, 0).await?;
-    assert_eq!(call(&mut admin, "ACL SETUSER app on >secret ~* +@all").await?, Value::ok());
+    assert_eq!(admin.run("ACL SETUSER app on >secret ~* +@all").await?, Value::ok());
     // With a lease, each read has its reply before the next one starts.
     let mut reader = Link::open(&cluster, "app").await?;
     assert_has(reader.run("SETRANGE large 4999999 x").await?, ":5000000");
@@ -184,9 +184,9 @@ async fn large_values_wait_for_memory() -> Result<()> {
     }
 
     // These reads have all started before the first reply exists.
-    assert_has(call(&mut admin, "SETRANGE medium 1999999 x").await?, "2000000");
+    assert_has(admin.run("SETRANGE medium 1999999 x").await?, "2000000");
     let mut slow = Link::open(&cluster, "app").await?;
-    assert_eq!(call(&mut admin, "CLIENT PAUSE 1000 ALL").await?, Value::ok());
+    assert_eq!(admin.run("CLIENT PAUSE 1000 ALL").await?, Value::ok());
     for _ in 0..BATCHES {
         slow.send(false, 0, &[packed("GET medium")]).await?;
     }
@@ -204,7 +204,7 @@ async fn large_values_wait_for_memory() -> Result<()> {
     assert!(postponed < BATCHES);
 
     let mut writer = Link::open(&cluster, "app").await?;
-    assert_eq!(call(&mut admin, "CLIENT PAUSE 60000 WRITE").await?, Value::ok());
+    assert_eq!(admin.run("CLIENT PAUSE 60000 WRITE").await?, Value::ok());
     let batch = [pack(&[b"SET", b"large", &vec![0; 1 << 20]])];
     for _ in 0..BATCHES {
         writer.send(false, 0, &batch).await?;
@@ -214,7 +214,7 @@ async fn large_values_wait_for_memory() -> Result<()> {
 }
 
 async fn the_handshake_is_checked(cluster: &Cluster, admin: &mut Connection) -> Result<()> {
-    assert_has(call(&mut cluster.connect(1, 0).await?, "KVORUM LINK 1").await?, "NOAUTH");
+    assert_has(cluster.connect(1, 0).await?.run("KVORUM LINK 1").await?, "NOAUTH");
     for (line, expected) in [
         ("KVORUM LINK 2", "NOPROTO"),
         ("EVAL redis.call('kvorum','link','1') 0", "not allowed from script"),
@@ -222,7 +222,7 @@ async fn the_handshake_is_checked(cluster: &Cluster, admin: &mut Connection) -> 
         ("KVORUM LINK 1", "not allowed inside a transaction"),
         ("DISCARD", "OK"),
     ] {
-        assert_has(call(admin, line).await?, expected);
+        assert_has(admin.run(line).await?, expected);
     }
     for (bytes, cause) in
         [("GET a\r\n", "frame header"), ("$999999\r\n", "frame length"), ("$1\r\nx\r\n", "message kind")]
@@ -266,9 +266,9 @@ async fn malformed_batches_run_nothing(cluster: &Cluster, admin: &mut Connection
     assert_has(link.status().await?, "out of range");
     link.send(false, 3, &[transaction("exec-writes", [0, 0], "DEL a")]).await?;
     assert_has(link.status().await?, "malformed transaction");
-    assert_eq!(call(admin, "DBSIZE").await?, Value::Integer(0));
+    assert_eq!(admin.run("DBSIZE").await?, Value::Integer(0));
     assert_has(link.run("DECR a").await?, ":-1");
-    assert_has(call(admin, "INFO commandstats").await?, "cmdstat_decr:calls=1,");
+    assert_has(admin.run("INFO commandstats").await?, "cmdstat_decr:calls=1,");
     Ok(())
 }
 
@@ -293,7 +293,7 @@ async fn batches_across_slots_are_checked(cluster: &Cluster, admin: &mut Connect
     for (read, value) in
         [("GETDEL app1", Value::bulk("1")), ("GETDEL app2", Value::bulk("2")), ("GET secret", Value::Null)]
     {
-        assert_eq!(call(admin, read).await?, value);
+        assert_eq!(admin.run(read).await?, value);
     }
     Ok(())
 }
@@ -316,14 +316,14 @@ async fn a_link_has_only_its_own_permissions(cluster: &Cluster, admin: &mut Conn
     );
     assert_has(link.call("SAVE").await?, "NOPERM");
     assert_has(link.call("AUTH admin secret").await?, "cannot be called");
-    assert_has(call(admin, "ACL LOG").await?, "hidden");
-    call(admin, "ACL SETUSER app -incr").await?;
+    assert_has(admin.run("ACL LOG").await?, "hidden");
+    admin.run("ACL SETUSER app -incr").await?;
     assert_has(link.run("INCR app").await?, "NOPERM");
-    call(admin, "ACL DELUSER app").await?;
+    admin.run("ACL DELUSER app").await?;
     assert!(link.connection.receive_within(TIMEOUT).await.is_err());
 
     let mut link = Link::open(cluster, "admin").await?;
-    assert_eq!(call(admin, "DEBUG SLEEP 0").await?, Value::ok());
+    assert_eq!(admin.run("DEBUG SLEEP 0").await?, Value::ok());
     assert_has(link.call("DEBUG SLEEP 0").await?, "DEBUG command not allowed");
     assert_has(link.run("DEBUG OBJECT app").await?, "DEBUG command not allowed");
     Ok(())
@@ -354,7 +354,7 @@ async fn a_verdict_does_not_overtake_a_large_reply(cluster: &Cluster, admin: &mu
     let open = [&[2, 1], &link.key[..], &[1], &link.tag()[..]].concat();
     link.write(&open).await?;
     // A later commit gives the leader time to answer while the reply is stalled.
-    call(admin, "INCR counter").await?;
+    admin.run("INCR counter").await?;
     let mut message = link.read().await?;
     while message[0] == 0 {
         message = link.read().await?;
@@ -368,7 +368,7 @@ async fn waits_and_scripts_delay_no_other_batch(cluster: &Cluster, admin: &mut C
     for (setup, line, kind) in
         [("PING", "BLPOP queue 0", 4), ("CLIENT PAUSE 60000 WRITE", "RPUSH queue x", 5)]
     {
-        call(admin, setup).await?;
+        admin.run(setup).await?;
         link.send(false, 0, &[packed(line)]).await?;
         let cancellation = [vec![kind], link.tag()].concat();
         assert_has(link.run("LLEN queue").await?, ":0");
@@ -379,7 +379,7 @@ async fn waits_and_scripts_delay_no_other_batch(cluster: &Cluster, admin: &mut C
     assert_eq!(link.run("BLPOP queue 0.01").await?, CANCELLED, "the leader has a timer of its own");
 
     // The script may be killed before it reaches the default threshold.
-    assert_eq!(call(admin, "CONFIG SET slowlog-log-slower-than 0").await?, Value::ok());
+    assert_eq!(admin.run("CONFIG SET slowlog-log-slower-than 0").await?, Value::ok());
     link.send(false, 0, &[pack(&[b"EVAL_RO", b"while true do end", b"0"])]).await?;
     let mut first = link.run("SCRIPT KILL").await?;
     while first.contains("NOTBUSY") {
@@ -387,8 +387,8 @@ async fn waits_and_scripts_delay_no_other_batch(cluster: &Cluster, admin: &mut C
         first = link.run("SCRIPT KILL").await?;
     }
     assert_has([first, link.status().await?], "killed by user");
-    assert_has(call(admin, "SLOWLOG GET").await?, "while true");
-    assert_eq!(call(admin, "CONFIG SET slowlog-log-slower-than 10000").await?, Value::ok());
+    assert_has(admin.run("SLOWLOG GET").await?, "while true");
+    assert_eq!(admin.run("CONFIG SET slowlog-log-slower-than 10000").await?, Value::ok());
 
     // A repeated lane ends the link, and with it the session and its waiter.
     link.send(false, 0, &[packed("BLPOP queue 0")]).await?;
@@ -396,14 +396,14 @@ async fn waits_and_scripts_delay_no_other_batch(cluster: &Cluster, admin: &mut C
     link.number -= 2;
     assert_has(link.run("BLPOP queue 0").await, "lane: it is in use");
     Link::open(cluster, "admin").await?;
-    call(admin, "RPUSH queue job").await?;
-    assert_eq!(call(admin, "LLEN queue").await?, Value::Integer(1));
+    admin.run("RPUSH queue job").await?;
+    assert_eq!(admin.run("LLEN queue").await?, Value::Integer(1));
     Ok(())
 }
 
 async fn buffers_are_bounded(cluster: &Cluster, admin: &mut Connection) -> Result<()> {
     const READS: usize = 1000;
-    assert_eq!(call(admin, "CONFIG SET client-query-buffer-limit 1mb").await?, Value::ok());
+    assert_eq!(admin.run("CONFIG SET client-query-buffer-limit 1mb").await?, Value::ok());
     let mut link = Link::open(cluster, "admin").await?;
     assert_has(
         link.batch(&[pack(&[b"SET", b"large", &vec![0; 3 << 20]])]).await?,
@@ -425,7 +425,7 @@ async fn buffers_are_bounded(cluster: &Cluster, admin: &mut Connection) -> Resul
         slow.send(false, 0, &[packed(line)]).await?;
     }
     wait::until("replies wait for the slow link", async || {
-        call(admin, "CLIENT LIST").await.is_ok_and(|list| format!("{list:?}").contains("events=rw"))
+        admin.run("CLIENT LIST").await.is_ok_and(|list| format!("{list:?}").contains("events=rw"))
     })
     .await?;
     assert_has(link.run("INCR order").await?, ":1");
@@ -439,7 +439,7 @@ async fn buffers_are_bounded(cluster: &Cluster, admin: &mut Connection) -> Resul
 
 async fn a_link_has_no_idle_timeout(cluster: &Cluster, admin: &mut Connection) -> Result<()> {
     let mut link = Link::open(cluster, "admin").await?;
-    assert_eq!(call(admin, "CONFIG SET timeout 1").await?, Value::ok());
+    assert_eq!(admin.run("CONFIG SET timeout 1").await?, Value::ok());
     assert!(admin.receive_within(TIMEOUT).await.is_err());
     assert_has(link.run("INCR order").await?, ":3");
     Ok(())
@@ -449,8 +449,8 @@ async fn a_link_has_no_idle_timeout(cluster: &Cluster, admin: &mut Connection) -
 async fn blocked_commands_of_many_proxies_leave_lanes_for_others() -> Result<()> {
     let cluster = start(Shape::standalone(1, "quorum-memory"), &[]).await?;
     let mut direct = cluster.connect(1, 0).await?;
-    call(&mut direct, "ACL SETUSER app on >secret ~* +@all").await?;
-    call(&mut direct, "RPUSH jobs first first first last").await?;
+    direct.run("ACL SETUSER app on >secret ~* +@all").await?;
+    direct.run("RPUSH jobs first first first last").await?;
     let mut links = Vec::new();
     for expected in ["first", "first", "first", "max number of blocked proxy requests"] {
         let mut link = Link::open(&cluster, "app").await?;

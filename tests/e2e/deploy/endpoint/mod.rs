@@ -1,6 +1,6 @@
 //! The endpoint and `kvorum proxy`: one address for all shards, and failovers that plain clients do not notice.
 //!
-//! This module is the fixture. Tests use [`Connection`], which never retries, reconnects or follows a redirect.
+//! This module is the fixture. Tests use [`kvorum_testkit::Connection`], which never retries, reconnects or follows a redirect.
 
 mod caches;
 mod connections;
@@ -21,10 +21,8 @@ mod rejections;
 mod rounds;
 mod state;
 
-use anyhow::{Context, Result, ensure};
-use kvorum_testkit::client::connection::words;
-use kvorum_testkit::wait::TIMEOUT;
-use kvorum_testkit::{Cluster, Connection, Network, Shape, Value};
+use anyhow::Result;
+use kvorum_testkit::{Cluster, Network, Shape};
 
 /// Three servers with three shards.
 async fn sharded(settings: &[&str]) -> Result<Cluster> {
@@ -46,29 +44,4 @@ async fn start(mut shape: Shape, settings: &[&str]) -> Result<Cluster> {
         }
     }
     Cluster::start(shape.with_leader_endpoints()).await
-}
-
-/// Sends a command whose arguments are separated by spaces, and returns its reply.
-pub(crate) async fn call(connection: &mut Connection, command: &str) -> Result<Value> {
-    connection.call_within(TIMEOUT, &words(command)).await.with_context(|| command.to_owned())
-}
-
-/// Runs lines of the form `COMMAND; COMMAND => part of the last reply`. Within an argument, `~` stands for a space.
-pub(crate) async fn expect(client: &mut Connection, script: &str) -> Result<()> {
-    for line in script.trim().lines().map(str::trim) {
-        let (commands, expected) = line.split_once(" => ").context("a line needs an expected reply")?;
-        let mut reply = Value::Null;
-        for command in commands.split("; ") {
-            ensure!(reply.error().is_none(), "{line}: got {reply}");
-            let args: Vec<_> =
-                command.split(' ').map(|it| it.replace('~', " ").replace("\\n", "\n")).collect();
-            reply = client.call_within(TIMEOUT, &args).await?;
-        }
-        ensure!(reply.to_string().contains(expected), "{line}: got {reply}");
-    }
-    Ok(())
-}
-
-pub(crate) async fn next(client: &mut Connection) -> Result<String> {
-    Ok(client.receive_within(TIMEOUT).await?.context("nothing arrived")?.to_string())
 }

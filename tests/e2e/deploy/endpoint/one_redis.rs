@@ -1,6 +1,6 @@
 //! All endpoints and proxies look like one Redis: subscriber counts, clients, INFO and administration.
 
-use super::{call, sharded, standalone};
+use super::{sharded, standalone};
 use anyhow::{Context, Result, ensure};
 use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::http::{self, Exposition};
@@ -11,26 +11,26 @@ use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Proxy, Value};
 use std::collections::BTreeSet;
 
 async fn text(client: &mut Connection, line: &str) -> Result<String> {
-    let reply = call(client, line).await?;
+    let reply = client.run(line).await?;
     reply.error().map(str::to_owned).or(reply.text()).with_context(|| format!("{line}: {reply:?}"))
 }
 
 /// The reply, or the last element of an array.
 async fn number(client: &mut Connection, line: &str) -> Result<i64> {
-    let reply = call(client, line).await?;
+    let reply = client.run(line).await?;
     let last = reply.items().and_then(<[Value]>::last).unwrap_or(&reply);
     last.integer().with_context(|| format!("{line}: {reply:?}"))
 }
 
 async fn items(client: &mut Connection, line: &str) -> Result<Vec<Value>> {
-    let reply = call(client, line).await?;
+    let reply = client.run(line).await?;
     Ok(reply.items().with_context(|| format!("{line}: {reply:?}"))?.to_vec())
 }
 
 /// Waits until INFO has these prefixes of values. On a slow machine, it may show cached ones first.
 async fn expect_info(client: &mut Connection, expected: &[(&str, &str)]) -> Result<()> {
     until("INFO has the totals", async || {
-        let info = info_fields(&call(client, "INFO everything").await?);
+        let info = info_fields(&client.run("INFO everything").await?);
         for (name, prefix) in expected {
             ensure!(
                 info.get(*name).is_some_and(|it| it.starts_with(prefix)),
@@ -66,10 +66,10 @@ async fn three_shards_look_like_one_redis() -> Result<()> {
     topology_has_one_node(clients).await?;
 
     let mut lost = cluster.connect_endpoint(3).await?;
-    call(&mut lost, "SUBSCRIBE last").await?;
+    lost.run("SUBSCRIBE last").await?;
     cluster.inflict(&Fault::Freeze(3))?;
     expect_info(&mut clients[1], &[("db0", "keys=30,")]).await?;
-    call(&mut clients[0], "SUBSCRIBE last").await?;
+    clients[0].run("SUBSCRIBE last").await?;
     let mut counts =
         async |count| number(&mut clients[1], "PUBSUB NUMSUB last").await.is_ok_and(|n| n == count);
     until("a paused server drops out", async || counts(1).await).await?;
@@ -87,10 +87,10 @@ async fn three_shards_look_like_one_redis() -> Result<()> {
 }
 
 async fn info_adds_up_the_shards(clients: &mut [Connection]) -> Result<()> {
-    call(&mut clients[1], "SET key0 x").await?;
+    clients[1].run("SET key0 x").await?;
     assert_eq!(text(&mut clients[0], "CONFIG RESETSTAT").await?, "OK");
     for key in 0..30 {
-        call(&mut clients[key % 4], &format!("SET key{key} x")).await?;
+        clients[key % 4].run(&format!("SET key{key} x")).await?;
     }
     assert_eq!(text(&mut clients[3], "SAVE").await?, "OK");
     for client in clients {
@@ -117,7 +117,7 @@ async fn info_adds_up_the_shards(clients: &mut [Connection]) -> Result<()> {
 
 async fn subscribers_count_once(clients: &mut [Connection], mut subscribers: Vec<Connection>) -> Result<()> {
     for (count, subscriber) in (1..).zip(&mut subscribers) {
-        call(subscriber, "SUBSCRIBE news").await?;
+        subscriber.run("SUBSCRIBE news").await?;
         // The two channels are in different slots.
         assert_eq!(number(subscriber, "SSUBSCRIBE a b").await?, 1);
         for client in &mut *clients {
@@ -126,7 +126,7 @@ async fn subscribers_count_once(clients: &mut [Connection], mut subscribers: Vec
         }
     }
     subscribers[1].receive().await?;
-    call(&mut subscribers[1], "UNSUBSCRIBE news").await?;
+    subscribers[1].run("UNSUBSCRIBE news").await?;
     for client in clients {
         assert_eq!(number(client, "PUBLISH news x").await?, 3);
         assert_eq!(number(client, "SPUBLISH a x").await?, 4);
@@ -148,7 +148,7 @@ async fn clients_are_found_everywhere(
 ) -> Result<()> {
     let mut ids = Vec::new();
     for worker in &mut workers {
-        call(worker, "CLIENT SETNAME worker").await?;
+        worker.run("CLIENT SETNAME worker").await?;
         ids.push(number(worker, "CLIENT ID").await?);
         worker.send(&words("BLPOP jobs 0")).await?;
     }
@@ -179,8 +179,8 @@ async fn clients_are_found_everywhere(
 async fn logs_are_merged(clients: &mut [Connection]) -> Result<()> {
     assert_eq!(text(&mut clients[3], "CONFIG SET slowlog-log-slower-than 0").await?, "OK");
     for (n, client) in clients[..3].iter_mut().enumerate() {
-        call(client, &format!("STRLEN key{n}")).await?;
-        call(client, &format!("AUTH user{n} wrong")).await?;
+        client.run(&format!("STRLEN key{n}")).await?;
+        client.run(&format!("AUTH user{n} wrong")).await?;
     }
     assert_eq!(text(&mut clients[0], "CONFIG SET slowlog-log-slower-than -1").await?, "OK");
     for client in &mut *clients {
@@ -200,7 +200,7 @@ async fn logs_are_merged(clients: &mut [Connection]) -> Result<()> {
 /// `client` is connected to server 1.
 async fn monitoring_sees_the_endpoint(cluster: &Cluster, client: &mut Connection) -> Result<()> {
     assert!(text(client, "RENAME a b").await?.starts_with("CROSSSLOT"));
-    call(client, "CLIENT SETNAME shop").await?;
+    client.run("CLIENT SETNAME shop").await?;
     let metrics = Exposition::parse(&http::get(&cluster.http_addr(1), "/metrics").await?.body)?;
     let endpoint = ("shard", "endpoint");
     assert_eq!(metrics.value("kvorum_crossslot_errors_total", &[endpoint, ("command", "rename")]), 1.0);
@@ -232,7 +232,7 @@ async fn topology_has_one_node(clients: &mut [Connection]) -> Result<()> {
         let hidden = text(client, "CLUSTER SHARDS").await?;
         assert!(hidden.contains("cluster") && hidden.contains("endpoint-topology"), "{hidden}");
     }
-    call(&mut clients[0], "CONFIG SET endpoint-topology full endpoint-announce redis.example:6379").await?;
+    clients[0].run("CONFIG SET endpoint-topology full endpoint-announce redis.example:6379").await?;
     let nodes = text(&mut clients[2], "CLUSTER NODES").await?;
     assert_eq!(nodes, format!("{id} redis.example:6379@6379 myself,master - 0 0 1 connected 0-16383\n"));
     assert_eq!(items(&mut clients[2], "CLUSTER SHARDS").await?.len(), 1);
@@ -252,7 +252,7 @@ async fn a_followers_endpoint_administers_the_standalone_leader() -> Result<()> 
         .await?;
     expect_info(direct, &[("rdb_changes_since_last_save", "0")]).await?;
     expect_info(client, &[("raft_role", "leader"), ("db0", "keys=1,"), ("cmdstat_save", "calls=1,")]).await?;
-    call(client, "CONFIG RESETSTAT").await?;
+    client.run("CONFIG RESETSTAT").await?;
     assert_eq!(text(client, "BGSAVE x").await?, "ERR syntax error");
     expect_info(client, &[("errorstat_ERR", "count=1")]).await?;
     client.pipeline(&["MULTI", "LPOP a", "EXEC", "EVAL redis.pcall('llen','a') 0"].map(words)).await?;
@@ -266,12 +266,12 @@ async fn a_followers_endpoint_administers_the_standalone_leader() -> Result<()> 
         .await?;
     let replies = items(client, "EXEC").await?;
     assert!(replies.iter().all(|reply| reply.error().is_none()), "{replies:?}");
-    assert_eq!(replies[4], call(direct, "LASTSAVE").await?);
+    assert_eq!(replies[4], direct.run("LASTSAVE").await?);
 
     let mut subscribers =
         [cluster.connect(leader, 0).await?, cluster.connect_endpoint(leader % 3 + 1).await?];
     for subscriber in &mut subscribers {
-        call(subscriber, "PSUBSCRIBE n*").await?;
+        subscriber.run("PSUBSCRIBE n*").await?;
     }
     assert_eq!((number(client, "PUBLISH news x").await?, number(direct, "PUBLISH news x").await?), (2, 2));
     assert_eq!(number(client, "CLIENT KILL TYPE pubsub").await?, 2);
@@ -280,11 +280,11 @@ async fn a_followers_endpoint_administers_the_standalone_leader() -> Result<()> 
     let receiver = &mut cluster.connect(leader, 0).await?;
     let id = number(receiver, "CLIENT ID").await?;
     assert!(id < 10_000, "{id}");
-    call(receiver, "SUBSCRIBE __redis__:invalidate").await?;
+    receiver.run("SUBSCRIBE __redis__:invalidate").await?;
     assert_eq!(text(client, &format!("CLIENT TRACKING ON BCAST REDIRECT {id}")).await?, "OK");
-    call(client, "SET tracked 1").await?;
+    client.run("SET tracked 1").await?;
     assert!(receiver.receive_within(TIMEOUT).await?.is_some());
-    call(client, "CLIENT TRACKING OFF").await?;
+    client.run("CLIENT TRACKING OFF").await?;
     assert_eq!(number(client, &format!("CLIENT KILL ID {id}")).await?, 1);
 
     assert_eq!(text(client, "CLIENT PAUSE 100000 WRITE").await?, "OK");

@@ -10,7 +10,7 @@ use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{call, expect, start};
+use super::start;
 
 async fn three_shards(settings: &[&str]) -> Result<Cluster> {
     start(Shape { servers: 1, durability: "none", ..Shape::default() }, settings).await
@@ -38,7 +38,7 @@ async fn readers_see_pipelines_in_order_and_msets_whole() -> Result<()> {
         for n in 1..=ROUNDS {
             let sets = ["a", "b", "c"].map(|key| format!("SET {key} {n}"));
             pipeline(&mut writer, &sets).await?;
-            call(&mut writer, &format!("MSET {{a}}m {n} {{b}}m {n} {{c}}m {n}")).await?;
+            writer.run(&format!("MSET {{a}}m {n} {{b}}m {n} {{c}}m {n}")).await?;
         }
         anyhow::Ok(())
     };
@@ -46,7 +46,7 @@ async fn readers_see_pipelines_in_order_and_msets_whole() -> Result<()> {
         loop {
             let seen = numbers(&pipeline(&mut reader, &["GET c", "GET b", "GET a"]).await?);
             ensure!(seen.is_sorted(), "a write has overtaken an earlier one: {seen:?}");
-            let reply = call(&mut reader, "MGET {a}m {b}m {c}m").await?;
+            let reply = reader.run("MGET {a}m {b}m {c}m").await?;
             let seen = numbers(reply.items().context("no array")?);
             ensure!(seen == [seen[0]; 3], "an MSET is torn: {seen:?}");
             if seen[0] == ROUNDS {
@@ -78,15 +78,15 @@ async fn flushes_and_counts_see_msets_whole() -> Result<()> {
     let mut client = cluster.connect_endpoint(1).await?;
     let write = async {
         for n in 0.. {
-            call(&mut writer, &format!("MSET {{a}}{n} 1 {{b}}{n} 1 {{c}}{n} 1")).await?;
+            writer.run(&format!("MSET {{a}}{n} 1 {{b}}{n} 1 {{c}}{n} 1")).await?;
         }
         Ok(())
     };
     let flush = async {
         for flush in ["FLUSHALL", "FLUSHDB"].repeat(15) {
-            expect(&mut client, &format!("{flush} => OK")).await?;
+            client.expect(&format!("{flush} => OK")).await?;
             for _ in 0..2 {
-                let size = call(&mut client, "DBSIZE").await?;
+                let size = client.run("DBSIZE").await?;
                 ensure!(matches!(size, Value::Integer(keys) if keys % 3 == 0), "after {flush}: {size:?}");
             }
         }
@@ -125,14 +125,14 @@ async fn a_trusted_script_that_leaves_its_slots_in_a_round_changes_nothing() -> 
     const SCRIPT: &str = "redis.call('incr',KEYS[1])return(redis.call('incr',ARGV[1]))";
     let cluster = three_shards(&[]).await?;
     let mut client = cluster.connect_endpoint(1).await?;
-    call(&mut client, "MSET a 0 b 0 c 0").await?;
+    client.run("MSET a 0 b 0 c 0").await?;
     for _ in 0..16 {
-        call(&mut client, &format!("EVAL {SCRIPT} 1 {{c}}n {{c}}n")).await?;
+        client.run(&format!("EVAL {SCRIPT} 1 {{c}}n {{c}}n")).await?;
     }
     let strays = ["INCR a".to_owned(), format!("EVAL {SCRIPT} 1 c d"), "INCR b".to_owned()];
     let replies = pipeline(&mut client, &strays).await?;
     ensure!(replies[1].error().is_some_and(|error| error.starts_with("TRYAGAIN")), "{replies:?}");
-    expect(&mut client, r#"MGET a b c d => ["1", "1", "0", "#).await?;
+    client.expect(r#"MGET a b c d => ["1", "1", "0", "#).await?;
     assert_eq!(pipeline(&mut client, &strays).await?, [2, 1, 2].map(Value::Integer));
     Ok(())
 }
@@ -142,7 +142,7 @@ async fn the_messages_of_a_round_are_published_in_the_order_of_their_commands() 
     const SCRIPT: &str = "redis.call('incr',KEYS[1])return(redis.call('publish','news',ARGV[1]))";
     let cluster = three_shards(&[]).await?;
     let mut subscriber = cluster.connect_endpoint(1).await?;
-    call(&mut subscriber, "SUBSCRIBE news").await?;
+    subscriber.run("SUBSCRIBE news").await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
     let mut client = proxy.connect().await?;
     let commands = |n: usize| match (["a", "b", "c"][n % 3], n % 2) {
@@ -167,14 +167,14 @@ async fn a_full_shard_rejects_an_mset_as_a_whole() -> Result<()> {
     let value = "x".repeat(50_000);
     let mut stored = 0;
     loop {
-        let reply = call(&mut client, &format!("MSET b {stored} {{a}}{stored} {value}")).await?;
+        let reply = client.run(&format!("MSET b {stored} {{a}}{stored} {value}")).await?;
         if let Some(error) = reply.error() {
             ensure!(error.starts_with("OOM") && (10..40).contains(&stored), "after {stored}: {error}");
             break;
         }
         stored += 1;
     }
-    assert_eq!(numbers(&[call(&mut client, "GET b").await?]), [stored - 1]);
+    assert_eq!(numbers(&[client.run("GET b").await?]), [stored - 1]);
     Ok(())
 }
 
@@ -184,7 +184,7 @@ async fn the_status_names_a_proxy_of_0_4_but_not_a_current_one() -> Result<()> {
     const OPEN: &[u8] = b"$3\r\n\x02\0\0\r\n";
     let cluster = three_shards(&[]).await?;
     let proxy = Proxy::start(&cluster, &[]).await?;
-    call(&mut proxy.connect().await?, "MSET a 1 b 2 c 3").await?;
+    proxy.connect().await?.run("MSET a 1 b 2 c 3").await?;
     let is_named = || -> Result<bool> {
         Ok(cluster.status()?["problems"].to_string().contains("At these proxies (127.0.0.1)"))
     };

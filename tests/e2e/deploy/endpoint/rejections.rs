@@ -4,13 +4,13 @@ use anyhow::Result;
 use kvorum_testkit::cluster::{LENIENT_SELECT, NO_CROSS_SLOT};
 use kvorum_testkit::{Connection, Proxy, Shape, wait};
 
-use super::{call, start};
+use super::start;
 
 async fn expect(client: &mut Connection, exchanges: &[(&str, &str)]) -> Result<()> {
     for (lines, expected) in exchanges {
         let mut reply = String::new();
         for line in lines.split("; ") {
-            reply = call(client, line).await?.to_string();
+            reply = client.reply_to(line).await?;
         }
         assert!(reply.contains(expected), "{lines}: {reply}");
     }
@@ -99,7 +99,7 @@ async fn a_select_counts_as_rejected_when_its_exec_fails() -> Result<()> {
         )
         .await?;
         wait::until("the shard is full", async || {
-            call(&mut client, "SET k 1").await.is_ok_and(|reply| reply.error().is_some())
+            client.run("SET k 1").await.is_ok_and(|reply| reply.error().is_some())
         })
         .await?;
         expect(

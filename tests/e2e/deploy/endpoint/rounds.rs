@@ -10,7 +10,7 @@ use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::wait::{TIMEOUT, until};
 use kvorum_testkit::{Cluster, Connection, Value};
 
-use super::{call, sharded};
+use super::sharded;
 use crate::suite::operate::reshard::operate;
 
 const SCRIPT: &str = "return(redis.call('incr',KEYS[1]))";
@@ -139,7 +139,7 @@ async fn each_slot_is_covered_once(cluster: &Cluster, client: &mut Connection) -
     });
     while !operator.is_finished() {
         expect(client, &[(&fill, "OK"), ("DBSIZE", "(integer) 300"), ("RANDOMKEY", "\"key")]).await?;
-        assert_eq!(sorted(call(client, "KEYS *").await?.items().context("KEYS")?), keys);
+        assert_eq!(sorted(client.run("KEYS *").await?.items().context("KEYS")?), keys);
         assert_eq!(sorted(&scan(client).await?), keys);
         expect(client, &[("FLUSHALL", "OK"), ("DBSIZE", "(integer) 0")]).await?;
     }
@@ -150,7 +150,7 @@ async fn scan(client: &mut Connection) -> Result<Vec<Value>> {
     let mut cursor = "0".to_owned();
     let mut keys = Vec::new();
     loop {
-        let reply = call(client, &format!("SCAN {cursor} COUNT 40")).await?;
+        let reply = client.run(&format!("SCAN {cursor} COUNT 40")).await?;
         let Some([next, Value::Array(page)]) = reply.items() else { anyhow::bail!("SCAN: {reply}") };
         keys.extend_from_slice(page);
         cursor = next.text().context("a cursor")?;

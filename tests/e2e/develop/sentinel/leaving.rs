@@ -4,7 +4,6 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::client::connection::words;
 use kvorum_testkit::golden::play_on;
 use kvorum_testkit::os::binary::{self, workspace};
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, wait};
@@ -19,10 +18,6 @@ async fn start_proxy(cluster: &Cluster, flags: &[&str]) -> Result<(Proxy, String
     let proxy = Proxy::start(cluster, &[&["--sentinel-port", port_of(&sentinel)], flags].concat()).await?;
     wait::until("its Sentinel port listens", async || ask(&sentinel, "PING").await).await?;
     Ok((proxy, sentinel))
-}
-
-async fn say(client: &mut Connection, line: &str) -> Result<String> {
-    Ok(client.call_within(wait::TIMEOUT, &words(line)).await?.to_string())
 }
 
 fn one_server(settings: &[&str]) -> Shape {
@@ -46,16 +41,16 @@ async fn a_proxy_names_itself_to_everybody_and_reveals_nothing_else() -> Result<
 
     let mut client = Connection::open(&sentinel).await?;
     for line in ["AUTH wrong", "AUTH nobody wrong", "HELLO 2 AUTH nobody wrong SETNAME auth"] {
-        assert!(!say(&mut client, line).await?.contains("ERR"), "{line}");
+        assert!(!client.reply_to(line).await?.contains("ERR"), "{line}");
     }
-    assert_eq!(say(&mut client, "CLIENT GETNAME").await?, r#""auth""#);
+    assert_eq!(client.reply_to("CLIENT GETNAME").await?, r#""auth""#);
     for line in
         ["SHUTDOWN", "CLIENT LIST", "CLIENT KILL TYPE normal", "ACL USERS", "SENTINEL FAILOVER orders"]
     {
-        assert!(say(&mut client, line).await?.contains("proxy"), "{line}");
+        assert!(client.reply_to(line).await?.contains("proxy"), "{line}");
     }
-    assert!(!say(&mut client, "INFO everything").await?.contains("process_id"));
-    assert!(say(&mut proxy.connect().await?, "GET a").await?.contains("NOAUTH"));
+    assert!(!client.reply_to("INFO everything").await?.contains("process_id"));
+    assert!(proxy.connect().await?.reply_to("GET a").await?.contains("NOAUTH"));
     Ok(())
 }
 
@@ -95,10 +90,10 @@ async fn redis_py_sees_no_failover_at_a_proxy() -> Result<()> {
 async fn rejected_clients_show_in_the_log_and_in_status() -> Result<()> {
     let mut cluster = Cluster::start(one_server(&[])).await?;
     let mut client = Connection::open(&cluster.sentinel_addr(1)).await?;
-    say(&mut client, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster").await?;
+    client.reply_to("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster").await?;
     assert!(!cluster.log(1).contains("Sentinel client"));
     for line in ["CLIENT SETNAME shop", "AUTH unexpected", "SENTINEL GET-MASTER-ADDR-BY-NAME orders"] {
-        say(&mut client, line).await?;
+        client.reply_to(line).await?;
     }
     for text in ["error=ERR AUTH", "master=orders", "name=shop", "sentinel-master-name", "--sentinel-port"] {
         is_shown(&mut cluster, text).await?;
@@ -114,8 +109,8 @@ async fn a_proxy_follows_the_topology_of_its_servers() -> Result<()> {
     let own = Proxy::start(&cluster, &["--endpoint-topology", "full"]).await?;
     let has_nodes = async |proxy: &Proxy, library: &str| {
         let mut client = proxy.connect().await?;
-        say(&mut client, &format!("CLIENT SETINFO LIB-NAME {library}")).await?;
-        anyhow::Ok(say(&mut client, "CLUSTER NODES").await?.contains("myself,master"))
+        client.reply_to(&format!("CLIENT SETINFO LIB-NAME {library}")).await?;
+        anyhow::Ok(client.reply_to("CLUSTER NODES").await?.contains("myself,master"))
     };
     assert!(has_nodes(&following, "Lettuce").await?);
     for library in ["SE.Redis", "rueidis"] {

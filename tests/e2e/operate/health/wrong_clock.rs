@@ -3,12 +3,11 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
-use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::{Cluster, Shape, Value, wait};
 
 async fn call(cluster: &Cluster, line: &str) -> Result<Value> {
-    Ok(cluster.connect_endpoint(1).await?.call_within(wait::TIMEOUT, &words(line)).await?)
+    cluster.connect_endpoint(1).await?.run(line).await
 }
 
 fn operate(cluster: &Cluster, line: &str) -> Result<String> {

@@ -14,7 +14,7 @@ use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 use tokio::task::JoinHandle;
 
 use super::databases::{assert_has, run};
-use super::{is_shown, operate, refusal, say};
+use super::{is_shown, operate, refusal};
 use crate::suite::operate::backup::{backup, prepare, restore, start};
 use crate::suite::recover::point_in_time::{archived, now_ms};
 use crate::suite::upgrade::rolling_upgrade::restart_with_this_version;
@@ -162,12 +162,12 @@ impl Load {
         for (working, _) in self.workers {
             working.await??;
         }
-        assert_eq!(say(&mut self.watching, "EXEC").await?, "[(integer) 1, (integer) 1]");
+        assert_eq!(self.watching.reply_to("EXEC").await?, "[(integer) 1, (integer) 1]");
         let mut other = Connection::open(addr).await?;
         for (db, client) in &mut self.blocked {
             run(&mut other, &format!("SELECT {db}; RPUSH {{a}}waiting job")).await?;
             assert_eq!(client.receive_within(TIMEOUT).await?, Some(Value::bulk("job")));
-            assert_eq!(say(&mut other, "LRANGE {c}served 0 -1").await?, r#"["job"]"#);
+            assert_eq!(other.reply_to("LRANGE {c}served 0 -1").await?, r#"["job"]"#);
         }
         Ok(())
     }
@@ -250,23 +250,26 @@ async fn clients_of_an_endpoint_still_see_one_redis() -> Result<()> {
     assert_has(&operate(&cluster, "convert")?, "already in cluster mode");
 
     for client in &mut clients {
-        assert_has(&say(client, "EXEC").await?, "EXECABORT");
+        assert_has(&client.reply_to("EXEC").await?, "EXECABORT");
         run(client, "SELECT 0").await?;
-        assert_eq!(say(client, "EXISTS kept").await?, "(integer) 1");
+        assert_eq!(client.reply_to("EXISTS kept").await?, "(integer) 1");
     }
 
     let later = start_proxy(&cluster).await?;
     clients.push(later.connect().await?);
     for client in &mut clients {
         for line in ["CLUSTER SLOTS", "CLUSTER INFO", "CLUSTER FORGET x", "READONLY"] {
-            assert_eq!(say(client, line).await?, "(error) ERR This instance has cluster support disabled");
+            assert_eq!(
+                client.reply_to(line).await?,
+                "(error) ERR This instance has cluster support disabled"
+            );
         }
-        assert_has(&say(client, "INFO cluster").await?, "cluster_enabled:0");
-        assert_has(&say(client, "CONFIG GET cross-slot").await?, "atomic");
+        assert_has(&client.reply_to("INFO cluster").await?, "cluster_enabled:0");
+        assert_has(&client.reply_to("CONFIG GET cross-slot").await?, "atomic");
         assert_eq!(run(client, "SELECT 1; EXISTS counter").await?, "(integer) 1");
     }
     let explicit = Proxy::start(&cluster, &["--endpoint-topology", "slots"]).await?;
-    assert_has(&say(&mut explicit.connect().await?, "CLUSTER SLOTS").await?, "16383");
+    assert_has(&explicit.connect().await?.reply_to("CLUSTER SLOTS").await?, "16383");
     Ok(())
 }
 
@@ -386,7 +389,7 @@ async fn earlier_backups_and_the_log_archive_stay_usable() -> Result<()> {
         assert_eq!(restored.status()?["mode"], mode, "{flags}");
         let client = &mut restored.connect_endpoint(1).await?;
         assert_eq!(run(client, "MGET a b").await?, format!(r#"["{value}", "{value}"]"#), "{flags}");
-        assert_eq!(say(client, "CLUSTER SLOTS").await?.contains("disabled"), flags != "--shards 2");
+        assert_eq!(client.reply_to("CLUSTER SLOTS").await?.contains("disabled"), flags != "--shards 2");
         assert_eq!(run(client, "SELECT 1; GET a").await?, format!(r#""{value}""#), "{flags}");
     }
     Ok(())
@@ -425,7 +428,7 @@ async fn a_shard_is_recovered_from_a_backup_of_standalone_mode() -> Result<()> {
             run(client, &format!("SELECT {db}; MULTI; INCR a; INCR b; EXEC; DBSIZE")).await?,
             "(integer) 2"
         );
-        assert_eq!(say(client, "MGET a b").await?, r#"["2", "2"]"#);
+        assert_eq!(client.reply_to("MGET a b").await?, r#"["2", "2"]"#);
     }
     Ok(())
 }

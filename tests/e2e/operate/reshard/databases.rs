@@ -11,7 +11,7 @@ use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::{Cluster, Connection, Shape, wait};
 use serde_json::{Value as Json, json};
 
-use super::{is_shown, leader_ids, operate, redis_cli, refusal, reshard, say};
+use super::{is_shown, leader_ids, operate, redis_cli, refusal, reshard};
 use crate::suite::LONG_LEASE;
 use crate::suite::operate::console_keys::{Api, names};
 
@@ -24,7 +24,7 @@ fn shape(servers: u16) -> Shape {
 pub(super) async fn run(client: &mut Connection, lines: &str) -> Result<String> {
     let mut reply = String::new();
     for line in lines.split("; ") {
-        reply = say(client, line).await?;
+        reply = client.reply_to(line).await?;
         ensure!(!reply.contains("(error)"), "{line}: {reply}");
     }
     Ok(reply)
@@ -68,12 +68,12 @@ async fn databases_are_shown_and_moved() -> Result<()> {
     shape.settings.push(NO_CROSS_SLOT.to_owned());
     let mut cluster = Cluster::start(shape).await?;
     let client = &mut cluster.connect_endpoint(1).await?;
-    ensure!(say(client, "RENAME a b").await?.contains("CROSSSLOT"));
+    ensure!(client.reply_to("RENAME a b").await?.contains("CROSSSLOT"));
     let leader = cluster.leader_of(1).await?;
     let owner = &mut cluster.connect(leader, 1).await?;
     run(owner, "CONFIG SET cluster-slot-stats-enabled yes").await?;
     run(client, "SET plain v; SELECT 4; MSET a 1 b 2").await?;
-    let home_slot = say(owner, "CLUSTER SLOT-STATS SLOTSRANGE 6007 6007").await?;
+    let home_slot = owner.reply_to("CLUSTER SLOT-STATS SLOTSRANGE 6007 6007").await?;
     assert_has(&home_slot, r#""key-count", (integer) 2"#);
     assert_has(&home_slot, r#""network-bytes-out", (integer) 5"#);
     fill(client, 2, 3).await?;
@@ -153,12 +153,12 @@ async fn a_database_is_limited_by_the_memory_of_its_shard() -> Result<()> {
     run(client, "CONFIG SET maxmemory 500000; SELECT 1").await?;
     let set = |key: usize| format!("SET key:{key} {}", "x".repeat(20_000));
     let mut stored = 0;
-    while !say(client, &set(stored)).await?.contains("OOM") {
+    while !client.reply_to(&set(stored)).await?.contains("OOM") {
         stored += 1;
         ensure!(stored < 30, "the limit does not apply");
     }
     ensure!(stored > 15, "only {stored} keys fit");
-    ensure!(say(client, "SELECT 4").await? == "OK" && say(client, &set(0)).await?.contains("OOM"));
+    ensure!(client.reply_to("SELECT 4").await? == "OK" && client.reply_to(&set(0)).await?.contains("OOM"));
     run(client, &format!("SELECT 2; {}", set(0))).await?;
 
     run(client, "CONFIG SET maxmemory-policy allkeys-lru; SELECT 1").await?;
@@ -197,7 +197,7 @@ async fn redis_cli_takes_a_database_along_with_its_empty_home_slot() -> Result<(
 
     let mut owner = Connection::open(&cluster.leader(1).await?).await?;
     for line in ["CLUSTER DELSLOTS 546", "CLUSTER FLUSHSLOTS", "CLUSTER RESET HARD"] {
-        assert_has(&say(&mut owner, line).await?, "(error)");
+        assert_has(&owner.reply_to(line).await?, "(error)");
     }
     run(&mut owner, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 546 546 NODE {}", ids[2])).await?;
     wait::until("MIGRATESLOTS has moved the database", async || is_on(2)).await?;

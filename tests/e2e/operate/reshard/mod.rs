@@ -58,10 +58,6 @@ pub(crate) async fn is_shown(cluster: &mut Cluster, text: &str) -> Result<()> {
     cluster.wait(text, is_shown).await
 }
 
-async fn say(connection: &mut Connection, line: &str) -> Result<String> {
-    Ok(connection.call(&words(line)).await?.to_string())
-}
-
 /// Checks the keys that `DEBUG POPULATE` has made in the slot of `{b}`.
 async fn assert_populated(cluster: &Cluster, keys: i64) {
     let count =
@@ -170,15 +166,15 @@ async fn clients_follow_a_slot_that_moves_during_a_failover() -> Result<()> {
     let library = "#!lua name=a\nredis.register_function('seven', function() return 7 end)";
     let mut other = Connection::open(&source).await?;
     other.call(&["FUNCTION", "LOAD", library]).await?;
-    say(&mut other, "SET {b}dies v PXAT 4102444800000").await?;
+    other.reply_to("SET {b}dies v PXAT 4102444800000").await?;
     let (mut waiter, mut subscriber) = (Connection::open(&source).await?, Connection::open(&source).await?);
     waiter.send(&words("BLPOP {b}list 0")).await?;
-    say(&mut subscriber, "SSUBSCRIBE {b}news").await?;
-    say(&mut other, "WATCH {b}dies").await?;
+    subscriber.reply_to("SSUBSCRIBE {b}news").await?;
+    other.reply_to("WATCH {b}dies").await?;
     let mut cache = Connection::open(&source).await?;
     cache.hello3().await?;
     for line in ["CLIENT TRACKING ON", "GET {b}dies"] {
-        say(&mut cache, line).await?;
+        cache.reply_to(line).await?;
     }
 
     // A slow move is shown, keeps an export away, and can be cancelled.
@@ -195,15 +191,15 @@ async fn clients_follow_a_slot_that_moves_during_a_failover() -> Result<()> {
     ensure!(subscriber.receive().await?.to_string().contains("sunsubscribe"));
     ensure!(cache.receive().await?.to_string() == r#"["invalidate", ["{b}dies"]]"#);
     ensure!(cache.receive().await?.to_string() == r#"["invalidate", (nil)]"#);
-    ensure!(say(&mut cache, "GET {b}dies").await?.contains("MOVED 3300"));
-    say(&mut cache, "MULTI").await?;
-    ensure!(say(&mut cache, "SET {b}dies late").await?.contains("MOVED 3300"));
+    ensure!(cache.reply_to("GET {b}dies").await?.contains("MOVED 3300"));
+    cache.reply_to("MULTI").await?;
+    ensure!(cache.reply_to("SET {b}dies late").await?.contains("MOVED 3300"));
 
     // The watched key changes at another shard, and comes back.
     cluster.client().call_on("{b}", &words("SET {b}dies w KEEPTTL")).await.expect_ok();
     operate(&cluster, "move-slots --slots 3300 --to 0")?;
-    say(&mut other, "MULTI").await?;
-    say(&mut other, "SET {b}dies late").await?;
+    other.reply_to("MULTI").await?;
+    other.reply_to("SET {b}dies late").await?;
     let reply = other.call(&["EXEC"]).await?;
     assert_eq!(reply, Value::Null);
     assert_eq!(cluster.client().call(&["GET", "{b}dies"]).await.expect_ok(), Value::bulk("w"));

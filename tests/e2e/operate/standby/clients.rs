@@ -3,7 +3,6 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use kvorum_testkit::client::connection::words;
 use kvorum_testkit::client::http;
 use kvorum_testkit::cluster::proxy::Proxy;
 use kvorum_testkit::os::binary;
@@ -12,10 +11,6 @@ use kvorum_testkit::{Cluster, Connection, wait};
 use super::promotion::await_reply;
 use super::{ask, catch_up, say, start_sites};
 use crate::suite::operate::reshard::{is_shown, operate};
-
-async fn call(client: &mut Connection, line: &str) -> Result<String> {
-    Ok(client.call_within(wait::TIMEOUT, &words(line)).await?.to_string())
-}
 
 /// The status of `/readyz`, and of `/readyz?or-standby`.
 async fn readiness(site: &Cluster) -> Result<[u16; 2]> {
@@ -28,7 +23,7 @@ async fn readiness(site: &Cluster) -> Result<[u16; 2]> {
 
 async fn sentinel_names_a_master(site: &Cluster) -> Result<bool> {
     let mut sentinel = Connection::open(&site.sentinel_addr(1)).await?;
-    Ok(call(&mut sentinel, "SENTINEL MASTERS").await?.contains("master"))
+    Ok(sentinel.reply_to("SENTINEL MASTERS").await?.contains("master"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,7 +38,7 @@ async fn only_a_replaced_site_sends_its_clients_away() -> Result<()> {
 
     operate(&primary, "demote")?;
     for reader in &mut readers {
-        assert_eq!([call(reader, "PING").await?, call(reader, "GET a").await?], ["PONG", r#""old""#]);
+        assert_eq!([reader.reply_to("PING").await?, reader.reply_to("GET a").await?], ["PONG", r#""old""#]);
     }
     assert_eq!(readiness(&primary).await?, [200, 200]);
     assert!(sentinel_names_a_master(&primary).await?);
@@ -64,13 +59,13 @@ async fn only_a_replaced_site_sends_its_clients_away() -> Result<()> {
             ("ROLE", "slave"),
             ("INFO replication", "master_link_status:down"),
         ] {
-            let reply = call(&mut reader, line).await?;
+            let reply = reader.reply_to(line).await?;
             assert!(reply.contains(part), "{line}: {reply}");
         }
     }
     assert_eq!(readiness(&primary).await?, [503, 200]);
     assert!(!sentinel_names_a_master(&primary).await?);
-    assert_eq!(call(&mut primary.connect(1, 0).await?, "PING").await?, "PONG");
+    assert_eq!(primary.connect(1, 0).await?.reply_to("PING").await?, "PONG");
     is_shown(&mut primary, "was promoted to cluster").await?;
     for address in [primary.leader_port(1), pinned.addr()] {
         let file = tempfile::tempdir()?;
@@ -81,7 +76,7 @@ async fn only_a_replaced_site_sends_its_clients_away() -> Result<()> {
     }
 
     let proxy = Proxy::start_with_seeds(&primary, &[primary.addr(1, 0), standby.addr(1, 0)], &[]).await?;
-    assert_eq!(call(&mut proxy.connect().await?, "GET a").await?, r#""new""#);
+    assert_eq!(proxy.connect().await?.reply_to("GET a").await?, r#""new""#);
 
     // It remembers the promotion without the store.
     standby.kill(1)?;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::{Cluster, Connection, Shape, Value, repetitions};
 
@@ -28,7 +27,7 @@ pub(crate) async fn connect(cluster: &Cluster, server: u16, db: u16) -> Result<C
 }
 
 async fn call(cluster: &Cluster, db: u16, line: &str) -> Result<Value> {
-    Ok(connect(cluster, 1, db).await?.call(&words(line)).await?)
+    connect(cluster, 1, db).await?.run(line).await
 }
 
 pub(super) async fn restored(from: &Path, flags: &str) -> Result<Cluster> {

@@ -9,6 +9,7 @@ pub mod blocking;
 pub mod browser;
 pub mod connection;
 pub mod http;
+mod lines;
 pub mod reply;
 pub mod slots;
 

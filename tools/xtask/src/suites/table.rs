@@ -324,7 +324,7 @@ pub(super) const SUITES: &[Suite] = &[
         GateExcept(20, &["a_paused_proxy_", "the_only_server_"]),
         40,
         &[],
-        &[CLIENTS, REPLICATION, "crates/monitoring/src/events/ tests/e2e/deploy/endpoint/mod.rs"],
+        &[CLIENTS, REPLICATION, "crates/monitoring/src/events/"],
     ),
     suite("faults::partition", Concurrent, GateExcept(30, &["in_namespaces"]), 40, &[], &[REPLICATION]),
     suite(

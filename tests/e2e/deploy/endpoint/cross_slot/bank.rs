@@ -8,7 +8,7 @@ use kvorum_keyspace::SplitMix64;
 use kvorum_testkit::{Connection, wait};
 use tokio::task::JoinSet;
 
-use super::{call, enabled, expect};
+use super::enabled;
 
 const ACCOUNTS: [&str; 6] = ["a", "b", "c", "d", "f", "g"];
 
@@ -34,13 +34,13 @@ async fn transfer(addr: String, seed: u64, progress: Arc<Progress>) -> Result<()
                  return(redis.call('hincrby',KEYS[2],ARGV[2],1)) 2 {from} {counter} {to} {seed}"
             ),
         };
-        expect(client, &format!("{commands} => (integer)")).await?;
+        client.expect(&format!("{commands} => (integer)")).await?;
         count += 1;
         progress.transfers.fetch_add(1, Ordering::Relaxed);
     }
     let mut counted = 0;
     for account in ACCOUNTS {
-        let reply = call(client, &format!("HINCRBY {{{account}}}count {seed} 0")).await?;
+        let reply = client.run(&format!("HINCRBY {{{account}}}count {seed} 0")).await?;
         counted += reply.integer().context("a count")?;
     }
     ensure!(counted == count, "{counted} of {count} transfers have run");
@@ -50,7 +50,7 @@ async fn transfer(addr: String, seed: u64, progress: Arc<Progress>) -> Result<()
 async fn audit(addr: String, progress: Arc<Progress>) -> Result<()> {
     let client = &mut Connection::open(&addr).await?;
     while !progress.is_over.load(Ordering::Relaxed) {
-        let reply = call(client, &format!("MGET {}", ACCOUNTS.join(" "))).await?;
+        let reply = client.run(&format!("MGET {}", ACCOUNTS.join(" "))).await?;
         let balances = reply.items().with_context(|| reply.to_string())?;
         let total: i64 = balances.iter().filter_map(|balance| balance.text()?.parse::<i64>().ok()).sum();
         ensure!(total == 0, "{reply}");
@@ -62,7 +62,7 @@ async fn audit(addr: String, progress: Arc<Progress>) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_total_holds_through_a_migration_and_the_death_of_the_coordinator() -> Result<()> {
     let (mut cluster, proxy) = enabled(3).await?;
-    expect(&mut proxy.connect().await?, "MSETNX a 0 c 0; WAIT 2 0 => (integer) 2").await?;
+    proxy.connect().await?.expect("MSETNX a 0 c 0; WAIT 2 0 => (integer) 2").await?;
     cluster.transfer(0, 3).await?;
     cluster.transfer(1, 3).await?;
     let progress = Arc::new(Progress::default());

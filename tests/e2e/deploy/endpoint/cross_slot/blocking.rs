@@ -7,7 +7,6 @@ use kvorum_testkit::{Cluster, Connection, wait};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::super::{call, expect, next};
 use super::enabled;
 
 const WITHOUT_WAITING: &str = r#"
@@ -32,7 +31,7 @@ const WAITS: [(&str, usize, &str, &str); 6] = [
 
 async fn await_keys(admin: &mut Connection, keys: usize) -> Result<()> {
     let shows = format!("INFO clients => total_blocking_keys:{keys}\\r");
-    wait::until(&shows, async || expect(admin, &shows).await).await
+    wait::until(&shows, async || admin.expect(&shows).await).await
 }
 
 /// Sends a command, and waits until it is blocked on this number of keys.
@@ -43,7 +42,7 @@ async fn block(worker: &mut Connection, line: &str, admin: &mut Connection, keys
 }
 
 async fn receive(worker: &mut Connection, expected: &str) -> Result<()> {
-    let reply = next(worker).await?;
+    let reply = worker.next_reply().await?;
     ensure!(reply.contains(expected), "expected {expected}, got {reply}");
     Ok(())
 }
@@ -54,12 +53,12 @@ async fn a_worker_waits_for_keys_on_several_shards() -> Result<()> {
     let admin = &mut cluster.connect_endpoint(1).await?;
     for addr in [cluster.leader_port(2), proxy.addr()] {
         let worker = &mut Connection::open(&addr).await?;
-        expect(worker, WITHOUT_WAITING).await?;
+        worker.expect(WITHOUT_WAITING).await?;
         for (line, keys, write, reply) in WAITS {
             let streams = "XADD g 1 old v; XADD d 1 old v; XGROUP CREATE g g $; XGROUP CREATE d g $";
-            expect(admin, &format!("FLUSHALL; {streams} => OK")).await?;
+            admin.expect(&format!("FLUSHALL; {streams} => OK")).await?;
             block(worker, line, admin, keys).await?;
-            expect(admin, &format!("{write}; PING => PONG")).await?;
+            admin.expect(&format!("{write}; PING => PONG")).await?;
             receive(worker, reply).await.context(line)?;
         }
         ended_waits_take_nothing(&addr, admin).await?;
@@ -73,7 +72,7 @@ async fn workers_that_leave_during_a_long_request_take_nothing(
     addr: &str,
     admin: &mut Connection,
 ) -> Result<()> {
-    expect(admin, "FLUSHALL; RPUSH a x y z => (integer) 3").await?;
+    admin.expect("FLUSHALL; RPUSH a x y z => (integer) 3").await?;
     // Its size makes it long from the start, so its locks have no gap.
     let padding = "x".repeat(1 << 20);
     let script = &mut Connection::open(addr).await?;
@@ -97,36 +96,36 @@ async fn workers_that_leave_during_a_long_request_take_nothing(
         Ok(())
     };
     tokio::try_join!(pop_and_leave("BLPOP a 0\r\n"), pop_and_leave("BLPOP a c 0\r\n"))?;
-    expect(admin, "SCRIPT KILL => OK").await?;
+    admin.expect("SCRIPT KILL => OK").await?;
     receive(script, "killed").await?;
-    expect(admin, "RPUSH a last => (integer) 4").await
+    admin.expect("RPUSH a last => (integer) 4").await
 }
 
 async fn ended_waits_take_nothing(addr: &str, admin: &mut Connection) -> Result<()> {
     let epochs = async |admin: &mut Connection| {
-        let info = call(admin, "INFO stats").await?.text().context("INFO is a text")?;
+        let info = admin.run("INFO stats").await?.text().context("INFO is a text")?;
         let epochs = info.lines().find_map(|line| line.strip_prefix("cross_slot_epochs:"));
         epochs.map(str::to_owned).context("INFO counts epochs")
     };
-    expect(admin, "FLUSHALL => OK").await?;
-    call(admin, "ACL SETUSER worker on nopass ~* +@all").await?;
+    admin.expect("FLUSHALL => OK").await?;
+    admin.run("ACL SETUSER worker on nopass ~* +@all").await?;
     let before = epochs(admin).await?;
     let mut worker = Connection::open(addr).await?;
-    let id = call(&mut worker, "CLIENT ID").await?.integer().context("an ID")?;
-    expect(&mut worker, "AUTH worker any; BLPOP a c 0.05 => (nil)").await?;
+    let id = worker.run("CLIENT ID").await?.integer().context("an ID")?;
+    worker.expect("AUTH worker any; BLPOP a c 0.05 => (nil)").await?;
     for (end, reply) in [
         (format!("CLIENT UNBLOCK {id}"), "(nil)"),
         (format!("CLIENT UNBLOCK {id} ERROR"), "UNBLOCKED"),
         ("ACL SETUSER worker -blpop".to_owned(), "NOPERM"),
     ] {
         block(&mut worker, "BLPOP a c 0", admin, 2).await?;
-        call(admin, &end).await?;
+        admin.run(&end).await?;
         receive(&mut worker, reply).await.context(end)?;
     }
     block(&mut worker, "BRPOP a c 0", admin, 2).await?;
     drop(worker);
     await_keys(admin, 0).await?;
-    expect(admin, "RPUSH a x; LLEN a => (integer) 1").await?;
+    admin.expect("RPUSH a x; LLEN a => (integer) 1").await?;
     ensure!(epochs(admin).await? == before, "a wait without data has caused an epoch");
     Ok(())
 }
@@ -137,11 +136,11 @@ async fn a_wait_survives_a_failover_and_a_migration(
     admin: &mut Connection,
 ) -> Result<()> {
     let worker = &mut Connection::open(addr).await?;
-    expect(admin, "FLUSHALL; XADD c 1 old v => 1-0").await?;
+    admin.expect("FLUSHALL; XADD c 1 old v => 1-0").await?;
     block(worker, "XREAD BLOCK 0 STREAMS a c $ $", admin, 2).await?;
     cluster.transfer(0, cluster.follower_of(0).await?).await?;
     cluster.transfer(2, cluster.follower_of(2).await?).await?;
     cluster.migrate_key("c", 0).await?;
-    expect(admin, "XADD c 7 f v => 7-0").await?;
+    admin.expect("XADD c 7 f v => 7-0").await?;
     receive(worker, r#"[["c", [["7-0", ["f", "v"]]]]]"#).await
 }

@@ -6,11 +6,11 @@ use anyhow::Result;
 use kvorum_testkit::Nemesis;
 use kvorum_testkit::fault::Fault;
 
-use super::super::{expect, sharded};
+use super::super::sharded;
 
 const LOCKS: usize = 500;
-const RENEW: &str = "local~n=0;for~_,lock~in~ipairs(KEYS)do~if(redis.call('HGET',lock,'owner'))then~\
-                     n=n+redis.call('PEXPIRE',lock,600000)end~end~return(n)";
+const RENEW: &str = "local n=0;for _,lock in ipairs(KEYS)do if(redis.call('HGET',lock,'owner'))then \
+                     n=n+redis.call('PEXPIRE',lock,600000)end end return(n)";
 
 /// If each call took a round trip, the script would exceed its time limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -25,6 +25,6 @@ async fn one_script_renews_locks_on_distant_shards() -> Result<()> {
         .pipeline(&Vec::from_iter(locks.iter().map(|lock| super::words(&format!("HSET {lock} owner 1")))))
         .await?;
     cluster.inflict(&Fault::Delay(Duration::from_micros(2500)))?;
-    expect(client, &format!("EVAL {RENEW} {LOCKS} {} => (integer) {LOCKS}", locks.join(" "))).await?;
-    expect(client, "PERSIST order:0 => (integer) 1").await
+    client.expect(&format!("EVAL `{RENEW}` {LOCKS} {} => (integer) {LOCKS}", locks.join(" "))).await?;
+    client.expect("PERSIST order:0 => (integer) 1").await
 }

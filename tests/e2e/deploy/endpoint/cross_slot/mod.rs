@@ -13,7 +13,7 @@ use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape};
 
 use super::proxy::HOLD;
-use super::{call, expect, next, start};
+use super::start;
 
 const TRANSACTIONS: &str = r#"
     FLUSHALL; MULTI; SET a 1; SET b 2; INCR c; MGET a b c; EXEC => [OK, OK, (integer) 1, ["1", "2", "1"]]
@@ -51,7 +51,7 @@ const SCRIPTS: &str = r#"
     EVAL redis.call('sadd','d','c')return(redis.call('sort','d','alpha','get','*')) 1 d => ["3"]
     EVAL redis.call('del','d')return(redis.call('dbsize')) 1 d => (integer) 2
     MULTI; INCR a; EVAL return(redis.call('get','c')) 1 a; EXEC => [(integer) 4, "3"]
-    FUNCTION LOAD REPLACE #!lua~name=lib\nredis.register_function('f',function(k)return(redis.call('mget',k[1],k[2]))end) => lib
+    FUNCTION LOAD REPLACE `#!lua name=lib\nredis.register_function('f',function(k)return(redis.call('mget',k[1],k[2]))end)` => lib
     FCALL f 2 a c => ["4", "3"]"#;
 
 const PERMISSIONS: &str = r"
@@ -73,11 +73,11 @@ async fn enabled(servers: u16) -> Result<(Cluster, Proxy)> {
 
 /// Changes the setting, and waits until a cross-slot read gets this reply everywhere.
 async fn switch(cluster: &Cluster, proxy: &Proxy, setting: &str, reply: &str) -> Result<()> {
-    expect(&mut proxy.connect().await?, &format!("CONFIG SET cross-slot {setting} => OK")).await?;
+    proxy.connect().await?.expect(&format!("CONFIG SET cross-slot {setting} => OK")).await?;
     for addr in cluster.numbers().map(|number| cluster.leader_port(number)).chain([proxy.addr()]) {
         let client = &mut Connection::open(&addr).await?;
         let probe = format!("SINTERCARD 2 {{a}}none {{c}}none => {reply}");
-        wait::until("the setting arrives", async || expect(client, &probe).await).await?;
+        wait::until("the setting arrives", async || client.expect(&probe).await).await?;
     }
     Ok(())
 }
@@ -86,11 +86,11 @@ async fn switch(cluster: &Cluster, proxy: &Proxy, setting: &str, reply: &str) ->
 async fn database_0_is_one_redis() -> Result<()> {
     let (cluster, proxy) = enabled(1).await?;
     let admin = &mut cluster.connect_endpoint(1).await?;
-    assert_eq!(call(admin, "ACL SETUSER app on nopass ~a ~c +@all").await?.to_string(), "OK");
+    assert_eq!(admin.reply_to("ACL SETUSER app on nopass ~a ~c +@all").await?, "OK");
     for (via, addr) in [("endpoint", cluster.leader_port(1)), ("proxy", proxy.addr())] {
         let client = &mut Connection::open(&addr).await?;
         for script in [TRANSACTIONS, COMMANDS, SCRIPTS, PERMISSIONS] {
-            expect(client, script).await.context(via)?;
+            client.expect(script).await.context(via)?;
         }
         scripts_reach_the_coordinator(client).await.context(via)?;
         pipelines_keep_their_order(client).await.context(via)?;
@@ -98,38 +98,38 @@ async fn database_0_is_one_redis() -> Result<()> {
         caches_are_invalidated(&addr, admin).await.context(via)?;
     }
     let data_port = &mut Connection::open(&cluster.leader(0).await?).await?;
-    expect(data_port, "MSETNX b 1 f 2 => CROSSSLOT").await?;
+    data_port.expect("MSETNX b 1 f 2 => CROSSSLOT").await?;
 
-    expect(admin, "FLUSHALL; WATCH a c => OK").await?;
+    admin.expect("FLUSHALL; WATCH a c => OK").await?;
     cluster.migrate_key("c", 2).await?;
-    expect(admin, "MULTI; SET a 1; SET b 1; EXEC => (nil)\nMSETNX a 1 c 1 => (integer) 1").await?;
+    admin.expect("MULTI; SET a 1; SET b 1; EXEC => (nil)\nMSETNX a 1 c 1 => (integer) 1").await?;
 
     switch(&cluster, &proxy, "atomic", "(integer) 0").await?;
-    expect(admin, r#"MSET a 1 b 2 g 3; DEL b d; MGET a b g => ["1", (nil), "3"]"#).await?;
+    admin.expect(r#"MSET a 1 b 2 g 3; DEL b d; MGET a b g => ["1", (nil), "3"]"#).await?;
     switch(&cluster, &proxy, "no", "CROSSSLOT").await?;
-    expect(admin, "EVAL return(redis.call('get','b')) 1 a => non local key\nEXISTS a g => (integer) 2").await
+    admin.expect("EVAL return(redis.call('get','b')) 1 a => non local key\nEXISTS a g => (integer) 2").await
 }
 
 async fn a_large_job_is_consumed(client: &mut Connection) -> Result<()> {
     let steps = "FLUSHALL; EVAL return(redis.call('rpush','a',string.rep('x',9e6))) 1 a; RPOPLPUSH a c; \
         RENAME c b; MULTI; LREM b 0 none; LPOP b; DEL c; EXEC; DBSIZE => (integer) 0";
-    expect(client, steps).await
+    client.expect(steps).await
 }
 
 async fn scripts_reach_the_coordinator(client: &mut Connection) -> Result<()> {
     let source = "return(redis.sha1hex(ARGV[1]))";
     for (loaded_by, called_with) in [("1 a", "2 a c"), ("2 a c", "1 a")] {
-        expect(client, "SCRIPT FLUSH => OK").await?;
+        client.expect("SCRIPT FLUSH => OK").await?;
         let sha =
-            call(client, &format!("EVAL {source} {loaded_by} {source}")).await?.text().context("a SHA-1")?;
-        expect(client, &format!("EVALSHA {sha} {called_with} {source} => {sha}")).await?;
+            client.run(&format!("EVAL {source} {loaded_by} {source}")).await?.text().context("a SHA-1")?;
+        client.expect(&format!("EVALSHA {sha} {called_with} {source} => {sha}")).await?;
     }
-    expect(client, &format!("EVALSHA {} 2 a c => NOSCRIPT", "0".repeat(40))).await
+    client.expect(&format!("EVALSHA {} 2 a c => NOSCRIPT", "0".repeat(40))).await
 }
 
 async fn pipelines_keep_their_order(client: &mut Connection) -> Result<()> {
     let script = "EVAL return(redis.call('incrby','c',redis.call('get','a'))) 1 a";
-    expect(client, "FLUSHALL => OK").await?;
+    client.expect("FLUSHALL => OK").await?;
     let mut pipeline = Vec::new();
     let mut expected = Vec::new();
     for n in 1..=20 {
@@ -156,21 +156,21 @@ async fn pipelines_keep_their_order(client: &mut Connection) -> Result<()> {
 }
 
 async fn caches_are_invalidated(addr: &str, writer: &mut Connection) -> Result<()> {
-    expect(writer, "FLUSHALL; MSET a 1 c 2 d 3 g 4 => OK").await?;
+    writer.expect("FLUSHALL; MSET a 1 c 2 d 3 g 4 => OK").await?;
     let reader = &mut Connection::open(addr).await?;
     reader.hello3().await?;
-    expect(reader, "CLIENT TRACKING ON OPTIN => OK").await?;
+    reader.expect("CLIENT TRACKING ON OPTIN => OK").await?;
     let read = "CLIENT CACHING YES; MULTI; PTTL a; PTTL c; MGET a c; EXEC => (integer) -1";
     for (write, key) in [("INCR a", "a"), ("MULTI; INCR b; INCR c; EXEC", "c")] {
         // An invalidation without a change would arrive in the place of PONG.
-        expect(reader, &format!("{read}\nPING => PONG")).await?;
-        expect(writer, &format!("{write} => (integer)")).await?;
-        let push = next(reader).await?;
+        reader.expect(&format!("{read}\nPING => PONG")).await?;
+        writer.expect(&format!("{write} => (integer)")).await?;
+        let push = reader.next_reply().await?;
         ensure!(push.contains("invalidate") && push.contains(&format!("[\"{key}\"]")), "{write}: {push}");
     }
-    expect(reader, "CLIENT CACHING YES; EVAL_RO return(redis.call('get','g')) 1 d => \"4\"").await?;
-    expect(writer, "INCR g => (integer) 5").await?;
-    let push = next(reader).await?;
+    reader.expect("CLIENT CACHING YES; EVAL_RO return(redis.call('get','g')) 1 d => \"4\"").await?;
+    writer.expect("INCR g => (integer) 5").await?;
+    let push = reader.next_reply().await?;
     ensure!(push.contains("invalidate") && push.contains("[\"g\"]"), "{push}");
     Ok(())
 }

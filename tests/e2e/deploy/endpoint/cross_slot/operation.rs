@@ -4,7 +4,6 @@ use anyhow::{Result, ensure};
 use kvorum_testkit::client::http;
 use kvorum_testkit::wait;
 
-use super::super::expect;
 use super::{enabled, switch};
 
 /// The probe of `adaptations::CLUSTER_PROBE`, by its SHA-1, and the same script with other keys.
@@ -17,9 +16,9 @@ const PROBE: &str = "
 async fn requests_are_counted_and_the_probe_is_not() -> Result<()> {
     let (cluster, proxy) = enabled(3).await?;
     let admin = &mut cluster.connect_endpoint(1).await?;
-    expect(admin, PROBE).await?;
-    expect(&mut proxy.connect().await?, PROBE).await?;
-    expect(admin, "MSETNX a 1 c 1; INFO stats => cross_slot_cmdstat_msetnx:requests=1,").await?;
+    admin.expect(PROBE).await?;
+    proxy.connect().await?.expect(PROBE).await?;
+    admin.expect("MSETNX a 1 c 1; INFO stats => cross_slot_cmdstat_msetnx:requests=1,").await?;
     let page = cluster.http_addr(cluster.leader_of(0).await?);
     let metrics = http::get(&page, "/metrics").await?.body;
     ensure!(
@@ -33,7 +32,7 @@ async fn requests_are_counted_and_the_probe_is_not() -> Result<()> {
     ensure!(![proxy.log(), cluster.log(1)].concat().contains("CROSSSLOT"));
 
     let refused = "CLIENT SETNAME charts; TS.CREATERULE a b AGGREGATION sum 1 => not supported across slots";
-    expect(&mut proxy.connect().await?, refused).await?;
+    proxy.connect().await?.expect(refused).await?;
     ensure!(proxy.log().contains("name=charts") && proxy.log().contains("ts.createrule"), "{}", proxy.log());
     let names = |status: serde_json::Value| status["problems"].to_string().contains("refused-across-slots");
     wait::until("the status names the refusal", async || cluster.status().is_ok_and(names)).await?;

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
-use crate::suite::deploy::endpoint::{call, standalone};
+use crate::suite::deploy::endpoint::standalone;
 
 async fn await_refusal(addr: &str) -> Result<()> {
     until("the listener closes", async || Connection::open(addr).await.err()).await.map(drop)
@@ -18,8 +18,8 @@ async fn await_refusal(addr: &str) -> Result<()> {
 /// Begins a transaction, and ends it when `stop` has closed the listener.
 async fn finish_transaction<T>(addr: &str, stop: impl Future<Output = Result<T>>) -> Result<()> {
     let mut client = Connection::open(addr).await?;
-    ensure!(call(&mut client, "DEL n").await?.error().is_none());
-    ensure!(call(&mut client, "WATCH n").await? == Value::ok());
+    ensure!(client.run("DEL n").await?.error().is_none());
+    ensure!(client.run("WATCH n").await? == Value::ok());
     let finish = async {
         await_refusal(addr).await?;
         client.send_raw(b"MULTI\r\nINCR n\r\nEXEC\r\n").await?;
@@ -55,7 +55,7 @@ async fn lag_behind<T>(
     let mut client = socket.connect(addr.parse()?).await?;
     client.write_all(b"GET page\r\nINCR views\r\n").await?;
     until("the write runs", async || {
-        ensure!(call(survivor, "GET views").await? == Value::bulk("1"));
+        ensure!(survivor.run("GET views").await? == Value::bulk("1"));
         Ok(())
     })
     .await?;
@@ -74,7 +74,7 @@ async fn lag_behind<T>(
     };
     let (_, replies) = tokio::try_join!(stop, read)?;
     let answered = replies.lines().filter(|line| line.starts_with(':')).count();
-    let ran = call(survivor, "GET views").await?;
+    let ran = survivor.run("GET views").await?;
     ensure!(ran == Value::bulk(answered.to_string()), "{ran} increments ran, and {answered} got a reply");
     Ok(())
 }

@@ -13,7 +13,7 @@ use kvorum_testkit::client::{cluster_slots, http};
 use kvorum_testkit::wait::until;
 use kvorum_testkit::{Client, Cluster, Connection, Outcome, Shape, Value};
 
-use super::{call, start};
+use super::start;
 
 async fn await_readiness(cluster: &Cluster, server: u16, status: u16) -> Result<()> {
     until(&format!("/readyz of server {server} answers {status}"), async || {
@@ -35,7 +35,7 @@ async fn roles(cluster: &Cluster, connection: &mut Connection, server: u16) -> R
 /// Connects as a cluster client that a promotion must not disconnect.
 async fn connect_as_rueidis(cluster: &Cluster, server: u16) -> Result<Connection> {
     let mut connection = cluster.connect(server, 0).await?;
-    call(&mut connection, "CLIENT SETINFO LIB-NAME rueidis").await?;
+    connection.run("CLIENT SETINFO LIB-NAME rueidis").await?;
     Ok(connection)
 }
 
@@ -61,13 +61,13 @@ async fn a_stopping_server_redirects_and_is_hidden_like_a_dead_one() -> Result<(
         .await?;
     }
     let leader = cluster.leader_of(0).await?;
-    ensure!(call(&mut clients[usize::from(leader) - 1], &increment).await? == Value::Integer(1));
+    ensure!(clients[usize::from(leader) - 1].run(&increment).await? == Value::Integer(1));
     let client = &mut clients[usize::from(stopping) - 1];
-    let reply = call(client, &increment).await?;
+    let reply = client.run(&increment).await?;
     ensure!(reply.error().is_some_and(|error| error.starts_with("MOVED")), "{reply}");
-    ensure!(call(client, "CLUSTER FAILOVER").await?.error().is_some(), "it took a leadership back");
+    ensure!(client.run("CLUSTER FAILOVER").await?.error().is_some(), "it took a leadership back");
 
-    ensure!(call(client, "SHUTDOWN ABORT").await? == Value::ok());
+    ensure!(client.run("SHUTDOWN ABORT").await? == Value::ok());
     await_readiness(&cluster, stopping, 200).await?;
     cluster.kill(leader)?;
     let (_, is_replica) = until("the dead leader is replaced", async || {

@@ -8,7 +8,7 @@ use kvorum_testkit::os::binary;
 use kvorum_testkit::wait::{TIMEOUT, until};
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value};
 
-use crate::suite::deploy::endpoint::{call, standalone};
+use crate::suite::deploy::endpoint::standalone;
 
 const GET: &str = "GET __Booksleeve_TieBreak";
 const CHANNEL: &str = "__Booksleeve_MasterChanged";
@@ -36,7 +36,7 @@ async fn agreed(cluster: &Cluster, avoided: Option<u16>) -> Result<u16> {
     until("the endpoints agree", async || {
         let mut answers = Vec::new();
         for server in cluster.running() {
-            answers.push(call(&mut cluster.connect_endpoint(server).await?, GET).await?);
+            answers.push(cluster.connect_endpoint(server).await?.run(GET).await?);
         }
         let is_named =
             |server: &u16| Some(*server) != avoided && answers.iter().all(|it| *it == address(*server));
@@ -54,7 +54,7 @@ async fn expect_message(client: &mut Connection) -> Result<()> {
 
 /// Reads the key, and skips the messages before its value.
 async fn read_again(client: &mut Connection) -> Result<Value> {
-    let mut reply = call(client, GET).await?;
+    let mut reply = client.run(GET).await?;
     while reply.items().is_some() {
         reply = client.receive_within(TIMEOUT).await?.context("no reply")?;
     }
@@ -79,7 +79,7 @@ async fn clients_are_steered_away_from_a_draining_or_dead_endpoint() -> Result<(
     let mut subscriber = cluster.connect_endpoint(first).await?;
     let mut resp3 = cluster.connect_endpoint(first).await?;
     let mut bystander = cluster.connect_endpoint(first).await?;
-    call(&mut subscriber, &format!("SUBSCRIBE {CHANNEL}")).await?;
+    subscriber.run(&format!("SUBSCRIBE {CHANNEL}")).await?;
     resp3.hello3().await?;
     bystander.hello3().await?;
     for client in [&mut resp2, &mut resp3] {
@@ -98,7 +98,7 @@ async fn clients_are_steered_away_from_a_draining_or_dead_endpoint() -> Result<(
         ensure!(read_again(client).await? == address(second));
     }
     expect_message(&mut resp3).await?;
-    ensure!(call(&mut bystander, "PING").await? == Value::Status("PONG".into()), "it got a message");
+    ensure!(bystander.run("PING").await? == Value::Status("PONG".into()), "it got a message");
 
     drop((resp2, subscriber, resp3, bystander));
     ensure!(cluster.exit_of(first).await?.success());
@@ -129,27 +129,27 @@ async fn a_stored_key_wins_and_only_the_get_of_an_endpoint_is_answered() -> Resu
     {
         ensure!(client.receive_within(TIMEOUT).await? == Some(expected));
     }
-    ensure!(call(&mut client, "GETDEL __Booksleeve_TieBreak").await? == Value::Null);
+    ensure!(client.run("GETDEL __Booksleeve_TieBreak").await? == Value::Null);
     let proxy = Proxy::start(&cluster, &[]).await?;
-    ensure!(call(&mut proxy.connect().await?, GET).await? == Value::Null);
+    ensure!(proxy.connect().await?.run(GET).await? == Value::Null);
 
-    call(&mut client, "SET __Booksleeve_TieBreak mine:1").await?;
-    ensure!(call(&mut client, GET).await? == Value::bulk("mine:1"));
+    client.run("SET __Booksleeve_TieBreak mine:1").await?;
+    ensure!(client.run(GET).await? == Value::bulk("mine:1"));
     client.hello3().await?;
     let mut admin = cluster.connect(named, 0).await?;
     admin.send(&["SHUTDOWN"]).await?;
     ensure!(client.receive_within(SILENCE).await?.is_none(), "it got a message");
-    ensure!(call(&mut client, GET).await? == Value::bulk("mine:1"));
-    call(&mut client, "DEL __Booksleeve_TieBreak").await?;
+    ensure!(client.run(GET).await? == Value::bulk("mine:1"));
+    client.run("DEL __Booksleeve_TieBreak").await?;
     agreed(&cluster, Some(named)).await.map(drop)
 }
 
 async fn expect_off(cluster: Cluster) -> Result<()> {
     let mut client = cluster.connect_endpoint(1).await?;
     client.hello3().await?;
-    ensure!(call(&mut client, GET).await? == Value::Null);
+    ensure!(client.run(GET).await? == Value::Null);
     ensure!(client.receive_within(SILENCE).await?.is_none());
-    ensure!(call(&mut client, GET).await? == Value::Null);
+    ensure!(client.run(GET).await? == Value::Null);
     Ok(())
 }
 
@@ -176,6 +176,6 @@ async fn a_copied_address_is_reported_and_a_dead_server_is_never_listed_as_up() 
     })
     .await?;
     assert_eq!(status["servers"][2]["up"], false, "{status}");
-    assert_eq!(call(&mut cluster.connect_endpoint(2).await?, GET).await?, Value::Null);
+    assert_eq!(cluster.connect_endpoint(2).await?.run(GET).await?, Value::Null);
     Ok(())
 }

@@ -6,9 +6,9 @@ use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Fault, Nemesis, Network, Proxy, Shape, Value};
 
-use super::super::{call, standalone, start};
+use super::super::{standalone, start};
 use super::{
-    HOLD, KEEPS_SUBSCRIBERS, SERVER_KEEPS_SUBSCRIBERS, await_http, expect, expect_closed, home_server, log_in,
+    HOLD, KEEPS_SUBSCRIBERS, SERVER_KEEPS_SUBSCRIBERS, await_http, expect_closed, home_server, log_in,
 };
 
 const NOTIFY: &str = "notify-keyspace-events = 'Ex'";
@@ -16,7 +16,7 @@ const EXPIRED: &str = "__keyevent@0__:expired";
 const PUBLISH: &str = "redis.call('set',KEYS[1],1)return(redis.call('publish',ARGV[1],ARGV[2]))";
 
 async fn subscribe(mut connection: Connection, channel: &str) -> Result<Connection> {
-    expect(&mut connection, &format!("SUBSCRIBE {channel} => subscribe")).await?;
+    connection.expect(&format!("SUBSCRIBE {channel} => subscribe")).await?;
     Ok(connection)
 }
 
@@ -130,11 +130,11 @@ async fn check_faults(mut cluster: Cluster, faults: &[fn(&Cluster, u16) -> Fault
         cluster.caught_up().await?;
         let mut returned = cluster.connect_endpoint(victim).await?;
         for (channel, _) in subscribers.iter().step_by(3) {
-            call(&mut returned, &format!("PUBLISH {channel} end")).await?;
+            returned.run(&format!("PUBLISH {channel} end")).await?;
         }
         for (channel, subscriber) in &mut subscribers {
             assert_eq!(receive(subscriber, 1).await?, ["end"], "{channel} in round {round}");
-            expect(subscriber, "UNSUBSCRIBE => (integer) 0").await?;
+            subscriber.expect("UNSUBSCRIBE => (integer) 0").await?;
         }
     }
     await_http(&proxy, "/metrics", 200, "kvorum_message_gaps_total 0").await
@@ -159,12 +159,12 @@ async fn a_new_leader_sends_the_notifications_that_the_old_one_could_not() -> Re
     let listener = leader % 3 + 1;
     let mut subscriber = subscribe(cluster.connect_endpoint(listener).await?, "__keyevent@0__:set").await?;
     let mut writer = cluster.connect_endpoint(leader).await?;
-    expect(&mut writer, "SET before 1 => OK").await?;
+    writer.expect("SET before 1 => OK").await?;
     assert_eq!(receive(&mut subscriber, 1).await?, ["before"]);
     cluster.inflict(&Fault::Cut(vec![(leader, listener)]))?;
-    expect(&mut writer, "SET first 1 => OK\nSET second 1 => OK").await?;
+    writer.expect("SET first 1 => OK\nSET second 1 => OK").await?;
     cluster.kill(leader)?;
-    expect(&mut cluster.connect_endpoint(listener).await?, "SET after 1 => OK").await?;
+    cluster.connect_endpoint(listener).await?.expect("SET after 1 => OK").await?;
     assert_eq!(receive(&mut subscriber, 3).await?, ["first", "second", "after"]);
     Ok(())
 }
@@ -179,10 +179,10 @@ async fn the_cursor_of_a_feed_follows_the_shards_that_its_host_leads() -> Result
     let opening = "KVORUM ATTACH => OK
                    KVORUM FEED OPEN token 1 => OK
                    KVORUM FEED START => cursor";
-    expect(&mut feed, opening).await?;
+    feed.expect(opening).await?;
     wait::until("the cursor advances without a notification", async || {
-        expect(&mut writer, "SET key 1 => OK").await?;
-        let reply = call(&mut feed, "KVORUM FEED COUNT").await?;
+        writer.expect("SET key 1 => OK").await?;
+        let reply = feed.run("KVORUM FEED COUNT").await?;
         ensure!(
             matches!(reply.items(), Some([_, Value::Bulk(progress), _]) if !progress.is_empty()),
             "{reply}"
@@ -193,7 +193,7 @@ async fn the_cursor_of_a_feed_follows_the_shards_that_its_host_leads() -> Result
 }
 
 async fn calls(endpoint: &mut Connection, command: &str) -> Result<u64> {
-    let fields = info_fields(&call(endpoint, "INFO commandstats").await?);
+    let fields = info_fields(&endpoint.run("INFO commandstats").await?);
     let line = fields.get(&format!("cmdstat_{command}")).with_context(|| format!("{fields:?}"))?;
     Ok(line.trim_start_matches("calls=").split(',').next().unwrap_or_default().parse()?)
 }
@@ -212,16 +212,16 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
     for _ in 0..100 {
         subscribers.push(subscribe(proxy.connect().await?, "news").await?);
     }
-    expect(&mut endpoint, "PUBLISH news hello => (integer) 100\nPUBSUB NUMSUB news => (integer) 100").await?;
+    endpoint.expect("PUBLISH news hello => (integer) 100\nPUBSUB NUMSUB news => (integer) 100").await?;
     for subscriber in &mut subscribers {
         assert_eq!(receive(subscriber, 1).await?, ["hello"]);
     }
-    let connections = call(&mut endpoint, "CLIENT LIST TYPE proxy").await?.text().context("no list")?;
+    let connections = endpoint.run("CLIENT LIST TYPE proxy").await?.text().context("no list")?;
     ensure!((1..=10).contains(&connections.lines().count()), "{connections}");
     let feed = connections.lines().find(|line| line.contains(" sub=1 ")).context("no feed")?;
     ensure!(feed.contains("flags=Pe ") || feed.contains("flags=Pbe "), "it must not be evicted: {feed}");
     subscribers.clear();
-    wait::until("they have left", async || expect(&mut endpoint, "PUBSUB NUMSUB news => (integer) 0").await)
+    wait::until("they have left", async || endpoint.expect("PUBSUB NUMSUB news => (integer) 0").await)
         .await?;
 
     let before = calls(&mut endpoint, "kvorum|feed").await?;
@@ -229,7 +229,7 @@ async fn subscribers_share_a_connection_and_do_not_wait_for_each_other() -> Resu
     for (command, count) in [("SUBSCRIBE", 1), ("UNSUBSCRIBE", 0)] {
         let pipeline: Vec<_> = (0..1000).map(|n| words(&format!("{command} room:{n}"))).collect();
         client.pipeline(&pipeline).await?;
-        expect(&mut endpoint, &format!("PUBSUB NUMSUB room:999 => (integer) {count}")).await?;
+        endpoint.expect(&format!("PUBSUB NUMSUB room:999 => (integer) {count}")).await?;
     }
     let requests = calls(&mut endpoint, "kvorum|feed").await? - before;
     ensure!(requests < 500, "2,000 changes took {requests} requests");
@@ -258,16 +258,16 @@ async fn oversized_messages_and_names_disconnect_only_their_subscribers() -> Res
     endpoint.call_within(TIMEOUT, &["PUBLISH", "bulk", &"x".repeat(65 << 20)]).await?;
     expect_closed(&mut flooded).await?;
     // So does a name that is too long for the server.
-    expect(&mut endpoint, "CONFIG SET proto-max-bulk-len 1mb => OK").await?;
+    endpoint.expect("CONFIG SET proto-max-bulk-len 1mb => OK").await?;
     let mut greedy = proxy.connect().await?;
     greedy.send(&["SUBSCRIBE", &"x".repeat(2 << 20)]).await?;
     read_until_closed(&mut greedy).await?;
     // And so do names that would use up the server's memory for clients.
-    expect(&mut endpoint, "CONFIG SET maxmemory-clients 8mb => OK").await?;
+    endpoint.expect("CONFIG SET maxmemory-clients 8mb => OK").await?;
     let mut greedy = proxy.connect().await?;
     greedy.send(&subscribe_to(17_000)).await?;
     expect_closed(&mut greedy).await?;
-    expect(&mut endpoint, "PUBLISH news again => (integer) 1").await?;
+    endpoint.expect("PUBLISH news again => (integer) 1").await?;
     assert_eq!(receive(&mut bystander, 1).await?, ["again"]);
     await_http(&proxy, "/metrics", 200, "kvorum_message_gaps_total 0").await
 }
@@ -294,10 +294,10 @@ async fn a_reconnecting_feed_restores_its_names_before_it_adds_new_ones() -> Res
     read_until_closed(&mut greedy).await?;
     let mut endpoint = cluster.connect_endpoint(1).await?;
     wait::until("the feed is back", async || {
-        expect(&mut endpoint, "PUBSUB NUMSUB 0 => (integer) 0\nPUBSUB NUMSUB news => (integer) 1").await
+        endpoint.expect("PUBSUB NUMSUB 0 => (integer) 0\nPUBSUB NUMSUB news => (integer) 1").await
     })
     .await?;
-    expect(&mut endpoint, "PUBLISH news again => (integer) 1").await?;
+    endpoint.expect("PUBLISH news again => (integer) 1").await?;
     assert_eq!(receive(&mut old, 1).await?, ["again"]);
     Ok(())
 }
@@ -306,15 +306,15 @@ async fn a_reconnecting_feed_restores_its_names_before_it_adds_new_ones() -> Res
 async fn a_user_without_a_valid_password_gets_the_connection_of_its_subscriptions_back() -> Result<()> {
     let cluster = standalone(&[]).await?;
     let mut admin = cluster.connect_endpoint(1).await?;
-    expect(&mut admin, "ACL SETUSER app on >old ~* &* +@all => OK").await?;
+    admin.expect("ACL SETUSER app on >old ~* &* +@all => OK").await?;
     let proxy = Proxy::start(&cluster, &[HOLD]).await?;
     let mut client = log_in(&proxy, "app old").await?;
-    expect(&mut client, "PUBSUB NUMPAT => 0\nACL SETUSER app >new <old => OK").await?;
+    client.expect("PUBSUB NUMPAT => 0\nACL SETUSER app >new <old => OK").await?;
     for _ in 0..3 {
         let script = "SUBSCRIBE news => (integer) 1
                       UNSUBSCRIBE => (integer) 0
                       PUBSUB NUMSUB news => (integer) 0";
-        expect(&mut client, script).await?;
+        client.expect(script).await?;
     }
     Ok(())
 }
@@ -333,18 +333,18 @@ async fn a_gap_is_counted_and_disconnects_by_default() -> Result<()> {
     ensure!(lenient.log().contains("subscribers may have missed"), "{}", lenient.log());
     cluster.ready().await?;
     let mut endpoint = cluster.connect_endpoint(1).await?;
-    expect(&mut endpoint, "PUBLISH news again => (integer)\nINFO stats => kvorum_message_gaps:2").await?;
+    endpoint.expect("PUBLISH news again => (integer)\nINFO stats => kvorum_message_gaps:2").await?;
     assert_eq!(receive(&mut kept, 1).await?, ["again"]);
 
     // A proxy that skips a number has given up a message. The server's setting covers the clients of proxies, too.
-    expect(&mut endpoint, "CONFIG SET pubsub-disconnect-on-gap yes => OK").await?;
+    endpoint.expect("CONFIG SET pubsub-disconnect-on-gap yes => OK").await?;
     let mut direct = subscribe(endpoint, "news").await?;
     let script = "KVORUM ATTACH => OK
                   KVORUM PUBLISHER token 0 => OK
                   PUBLISH other 0 => (integer) 0
                   KVORUM PUBLISHER token 2 => OK
                   PUBLISH other 2 => (integer) 0";
-    expect(&mut cluster.connect(1, 0).await?, script).await?;
+    cluster.connect(1, 0).await?.expect(script).await?;
     expect_closed(&mut direct).await?;
     expect_closed(&mut kept).await
 }

@@ -8,8 +8,8 @@ use kvorum_testkit::cluster::NO_CROSS_SLOT;
 use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::{Cluster, Connection, Proxy, Shape, Value, wait};
 
-use super::super::{call, sharded, start};
-use super::{HOLD, expect, log_in, next};
+use super::super::{sharded, start};
+use super::{HOLD, log_in};
 
 const SCRIPT: &str = "NOSUCHCOMMAND => unknown command
     GET => wrong number
@@ -38,13 +38,13 @@ const SCRIPT: &str = "NOSUCHCOMMAND => unknown command
 
 /// The counters that a script adds, without times. The administrator is connected to the same kind of port.
 async fn counted(admin: &mut Connection, client: &mut Connection) -> Result<BTreeMap<String, String>> {
-    expect(admin, "CONFIG RESETSTAT => OK").await?;
-    expect(client, SCRIPT).await?;
+    admin.expect("CONFIG RESETSTAT => OK").await?;
+    client.expect(SCRIPT).await?;
     counters(admin).await
 }
 
 async fn counters(admin: &mut Connection) -> Result<BTreeMap<String, String>> {
-    let fields = info_fields(&call(admin, "INFO all").await?);
+    let fields = info_fields(&admin.run("INFO all").await?);
     ensure!(fields["endpoint_stale_shards"] == "0", "a server was slow");
     let mut counters = BTreeMap::new();
     for (name, value) in fields {
@@ -79,7 +79,7 @@ async fn a_proxy_counts_exactly_like_an_endpoint() -> Result<()> {
     let cluster = sharded(&[NO_CROSS_SLOT]).await?;
     let proxy = Proxy::start(&cluster, &[HOLD]).await?;
     let mut direct = cluster.connect_endpoint(1).await?;
-    expect(&mut direct, "ACL SETUSER app on >secret ~n +@all -@admin => OK").await?;
+    direct.expect("ACL SETUSER app on >secret ~n +@all -@admin => OK").await?;
     let expected = wait::until("all servers answer INFO", async || {
         counted(&mut direct, &mut cluster.connect_endpoint(1).await?).await
     })
@@ -88,7 +88,7 @@ async fn a_proxy_counts_exactly_like_an_endpoint() -> Result<()> {
 
     // The proxy reports before it forwards RESETSTAT and INFO.
     let mut admin = proxy.connect().await?;
-    expect(&mut admin, "PING => PONG").await?;
+    admin.expect("PING => PONG").await?;
     let proxied = wait::until("all servers answer INFO", async || {
         counted(&mut admin, &mut proxy.connect().await?).await
     })
@@ -96,7 +96,7 @@ async fn a_proxy_counts_exactly_like_an_endpoint() -> Result<()> {
     assert_eq!(proxied, expected);
 
     // It also reports by itself.
-    expect(&mut admin, "RENAME a b => CROSSSLOT").await?;
+    admin.expect("RENAME a b => CROSSSLOT").await?;
     wait::until("the servers' metrics have both errors", async || {
         let errors = sum_of_servers(&cluster, "kvorum_crossslot_errors_total", ("command", "rename")).await?;
         ensure!(errors == 2.0, "{errors}");
@@ -113,14 +113,14 @@ async fn a_proxy_counts_exactly_like_an_endpoint() -> Result<()> {
 
 /// The address and the name of each slow log entry that has this argument.
 async fn slow_senders(admin: &mut Connection, argument: &str) -> Result<Vec<String>> {
-    let log = call(admin, "SLOWLOG GET -1").await?;
+    let log = admin.run("SLOWLOG GET -1").await?;
     let entries = log.items().context("SLOWLOG GET")?.iter().filter_map(Value::items);
     let found = entries.filter(|entry| entry[3].to_string().contains(argument));
     Ok(found.map(|entry| format!("{} {}", entry[4], entry[5]).replace('"', "")).collect())
 }
 
 async fn field_of(client: &mut Connection, name: &str) -> Result<String> {
-    let info = call(client, "CLIENT INFO").await?.text().context("CLIENT INFO")?;
+    let info = client.run("CLIENT INFO").await?.text().context("CLIENT INFO")?;
     Ok(info.split(' ').find_map(|field| field.strip_prefix(name)).context("a missing field")?.to_owned())
 }
 
@@ -129,15 +129,15 @@ async fn logs_and_the_console_name_the_client() -> Result<()> {
     let cluster = start(Shape::standalone(1, "none"), &["slowlog-log-slower-than = 0"]).await?;
     let proxy = Proxy::start(&cluster, &[HOLD]).await?;
     let mut admin = cluster.connect_endpoint(1).await?;
-    expect(&mut admin, "ACL SETUSER app on >secret ~app:* +@all => OK").await?;
+    admin.expect("ACL SETUSER app on >secret ~app:* +@all => OK").await?;
     let mut client = log_in(&proxy, "app secret").await?;
-    expect(&mut client, "CLIENT SETNAME shop => OK\nSELECT 1 => OK").await?;
-    expect(&mut admin, "ACL SETUSER app -select => OK").await?;
+    client.expect("CLIENT SETNAME shop => OK\nSELECT 1 => OK").await?;
+    admin.expect("ACL SETUSER app -select => OK").await?;
     let address = field_of(&mut client, "addr=").await?;
     let id = field_of(&mut client, "id=").await?;
     let mut monitors = [cluster.connect_endpoint(1).await?, proxy.connect().await?];
     for monitor in &mut monitors {
-        expect(monitor, "MONITOR => OK").await?;
+        monitor.expect("MONITOR => OK").await?;
     }
 
     // A data command, one that a server runs, and one that it passes on to the leader. None needs SELECT.
@@ -146,14 +146,14 @@ async fn logs_and_the_console_name_the_client() -> Result<()> {
         ("PUBSUB CHANNELS none => []", "none"),
         ("LASTSAVE => integer", "LASTSAVE"),
     ] {
-        expect(&mut client, command).await?;
+        client.expect(command).await?;
         assert_eq!(slow_senders(&mut admin, argument).await?, [format!("{address} shop")], "{command}");
     }
-    expect(&mut client, "GET app:last => (nil)").await?;
+    client.expect("GET app:last => (nil)").await?;
     for monitor in &mut monitors {
         let mut lines = String::new();
         while !lines.contains("app:last") {
-            lines += &next(monitor).await?;
+            lines += &monitor.next_reply().await?;
         }
         for command in ["\"GET\" \"app:1\"", "\"PUBSUB\""] {
             ensure!(lines.contains(&format!("[1 {address}] {command}")), "{command}: {lines}");
@@ -167,14 +167,14 @@ async fn logs_and_the_console_name_the_client() -> Result<()> {
         "EVAL return(redis.call('get','other')) 0 => ACL",
         "AUTH app wrong => WRONGPASS",
     ] {
-        expect(&mut client, denied).await?;
-        let entry = call(&mut admin, "ACL LOG 1").await?.to_string();
+        client.expect(denied).await?;
+        let entry = admin.reply_to("ACL LOG 1").await?;
         for part in [&format!("id={id} addr={address} "), " name=shop ", " proxy=127.0.0.1:"] {
             ensure!(entry.contains(part), "{denied}: {entry}");
         }
     }
-    expect(&mut client, "MIGRATE 127.0.0.1 1 app:1 0 1 => 'select'").await?;
-    expect(&mut client, "LATENCY HISTOGRAM select get => \"select\", [\"calls\", (integer) 1,").await?;
+    client.expect("MIGRATE 127.0.0.1 1 app:1 0 1 => 'select'").await?;
+    client.expect("LATENCY HISTOGRAM select get => \"select\", [\"calls\", (integer) 1,").await?;
 
     let details = http::get(&cluster.http_addr(1), "/console/details").await?.body;
     for key in ["name", "client"] {
@@ -199,13 +199,12 @@ async fn a_claimed_address_is_only_a_label() -> Result<()> {
 
     // Failed logins add up for the real address, from which their delay follows.
     for host in 1..=4 {
-        expect(&mut forger, &format!("KVORUM FOR 1 192.0.2.{host}:5 x AUTH nobody wrong => WRONGPASS"))
-            .await?;
+        forger.expect(&format!("KVORUM FOR 1 192.0.2.{host}:5 x AUTH nobody wrong => WRONGPASS")).await?;
     }
-    expect(&mut admin, &format!("ACL LOG 1 => addr=192.0.2.4:5 \nACL LOG 1 => proxy={real}")).await?;
-    expect(
-        &mut forger,
-        "KVORUM REPORT {} => requires KVORUM ATTACH
+    admin.expect(&format!("ACL LOG 1 => addr=192.0.2.4:5 \nACL LOG 1 => proxy={real}")).await?;
+    forger
+        .expect(
+            "KVORUM REPORT {} => requires KVORUM ATTACH
         KVORUM FOR 1 192.0.2.1:5 x RUN 0 2 0 1 INFO => requires KVORUM ATTACH
         KVORUM ATTACH => OK
         KVORUM FOR 1 example.com:5 x RUN 0 2 0 1 INFO => invalid client address
@@ -218,8 +217,8 @@ async fn a_claimed_address_is_only_a_label() -> Result<()> {
         ECHO unclaimed => unclaimed
         CONFIG SET maxclients-per-name 1 => OK
         CLIENT SETNAME x => OK",
-    )
-    .await?;
+        )
+        .await?;
     let oversized = forger.call(&["KVORUM", "REPORT", &" ".repeat((1 << 20) + 1)]).await?;
     assert_eq!(oversized.error(), Some("ERR the report exceeds 1 MiB"));
     assert_eq!(slow_senders(&mut admin, "\"77\"").await?, ["192.0.2.1:5 x"]);

@@ -5,8 +5,8 @@ use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::succeed;
 use kvorum_testkit::{Connection, Proxy, Shape, wait};
 
-use super::super::{call, start};
-use super::{HOLD, expect, log_in, next};
+use super::super::start;
+use super::{HOLD, log_in};
 
 /// What StackExchange.Redis needs in order to connect, and a write.
 const HANDSHAKE: &str = "CLIENT SETNAME web => OK
@@ -19,14 +19,14 @@ async fn leak(proxy: &Proxy, name: &str, count: usize, script: &str) -> Result<V
     let mut leaked = Vec::new();
     for _ in 0..count {
         let mut connection = proxy.connect().await?;
-        expect(&mut connection, &format!("CLIENT SETNAME {name} => OK\n{script}")).await?;
+        connection.expect(&format!("CLIENT SETNAME {name} => OK\n{script}")).await?;
         leaked.push(connection);
     }
     Ok(leaked)
 }
 
 async fn connections_received(direct: &mut Connection) -> Result<u64> {
-    let info = kvorum_testkit::cluster::info_fields(&call(direct, "INFO stats").await?);
+    let info = kvorum_testkit::cluster::info_fields(&direct.run("INFO stats").await?);
     Ok(info.get("total_connections_received").context("no count")?.parse()?)
 }
 
@@ -50,16 +50,16 @@ async fn no_state_of_a_client_takes_a_server_connection() -> Result<()> {
     }
     for proxy in &proxies {
         let script = format!("{HANDSHAKE}\nPUBLISH news hello => (integer) 80\nSUBSCRIBE other => other");
-        expect(&mut proxy.connect().await?, &script).await?;
+        proxy.connect().await?.expect(&script).await?;
     }
     for monitor in &mut monitors {
-        while !next(monitor).await?.contains("visited") {}
+        while !monitor.next_reply().await?.contains("visited") {}
     }
 
     monitors.clear();
     let mut endpoint = cluster.connect_endpoint(1).await?;
     wait::until("the shared monitors end", async || {
-        let list = call(&mut endpoint, "CLIENT LIST TYPE proxy").await?.to_string();
+        let list = endpoint.reply_to("CLIENT LIST TYPE proxy").await?;
         ensure!(!list.contains("flags=O"), "{list}");
         Ok(())
     })
@@ -71,13 +71,13 @@ async fn a_running_monitor_does_not_admit_a_user_that_has_lost_the_permission() 
     let cluster = start(Shape::standalone(1, "none"), &[]).await?;
     let proxy = Proxy::start(&cluster, &[HOLD]).await?;
     let mut direct = cluster.connect(1, 0).await?;
-    expect(&mut direct, "ACL SETUSER app on >secret ~* +@all => OK").await?;
+    direct.expect("ACL SETUSER app on >secret ~* +@all => OK").await?;
     let mut first = log_in(&proxy, "app secret").await?;
     let mut second = log_in(&proxy, "app secret").await?;
-    expect(&mut first, "MONITOR => OK").await?;
-    expect(&mut direct, "ACL SETUSER app -monitor => OK").await?;
-    expect(&mut second, "MONITOR => NOPERM\nSET k v => OK\nGET k => \"v\"").await?;
-    while !next(&mut first).await?.contains("SET") {}
+    first.expect("MONITOR => OK").await?;
+    direct.expect("ACL SETUSER app -monitor => OK").await?;
+    second.expect("MONITOR => NOPERM\nSET k v => OK\nGET k => \"v\"").await?;
+    while !first.next_reply().await?.contains("SET") {}
     Ok(())
 }
 
@@ -87,17 +87,17 @@ async fn a_burst_of_logins_and_server_commands_takes_turns() -> Result<()> {
     let cluster = start(Shape::standalone(1, "none"), &[]).await?;
     let proxy = Proxy::start(&cluster, &[HOLD]).await?;
     let mut direct = cluster.connect(1, 0).await?;
-    expect(&mut direct, "ACL SETUSER app on >secret ~* +@all => OK").await?;
+    direct.expect("ACL SETUSER app on >secret ~* +@all => OK").await?;
     let mut leaked = leak(&proxy, "job", CLIENTS, "PING => PONG").await?;
     for (command, reply) in [("AUTH app secret", "OK"), ("CONFIG GET databases", "databases")] {
         let before = connections_received(&mut direct).await?;
         // No connection becomes free before all clients have asked.
-        expect(&mut direct, "CLIENT PAUSE 300 ALL => OK").await?;
+        direct.expect("CLIENT PAUSE 300 ALL => OK").await?;
         for client in &mut leaked {
             client.send(&words(command)).await?;
         }
         for client in &mut leaked {
-            ensure!(next(client).await?.contains(reply), "{command}");
+            ensure!(client.next_reply().await?.contains(reply), "{command}");
         }
         let opened = connections_received(&mut direct).await? - before;
         ensure!(opened < CLIENTS as u64 / 4, "{command}: {opened} connections");

@@ -5,32 +5,30 @@ use kvorum_testkit::client::connection::words;
 use kvorum_testkit::cluster::info_fields;
 use kvorum_testkit::{Connection, Fault, Nemesis, Proxy, Value, wait};
 
-use super::super::{call, standalone};
-use super::{HOLD, expect, home_server, log_in, next};
+use super::super::standalone;
+use super::{HOLD, home_server, log_in};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscribers_monitors_and_logins_outlive_their_server() -> Result<()> {
     let mut cluster = standalone(&["enable-debug-command = 'yes'"]).await?;
-    expect(&mut cluster.connect(1, 0).await?, "ACL SETUSER app on >secret ~* &* +@all => OK").await?;
+    cluster.connect(1, 0).await?.expect("ACL SETUSER app on >secret ~* &* +@all => OK").await?;
     // With one seed, the other servers are known only from the cluster.
     let proxy = Proxy::start_with_seeds(&cluster, &[cluster.addr(1, 0)], &[HOLD]).await?;
     let mut client = log_in(&proxy, "app secret").await?;
     let mut subscriber = log_in(&proxy, "app secret").await?;
     let mut monitor = log_in(&proxy, "app secret").await?;
-    expect(
-        &mut subscriber,
-        "SUBSCRIBE news => (integer) 1\nPSUBSCRIBE probe* => (integer) 2\nGET k => only (P|S)",
-    )
-    .await?;
+    subscriber
+        .expect("SUBSCRIBE news => (integer) 1\nPSUBSCRIBE probe* => (integer) 2\nGET k => only (P|S)")
+        .await?;
     messages_keep_their_order(&mut client, &mut subscriber).await?;
     info_counts_each_client_once(&proxy, &mut client).await?;
-    expect(&mut monitor, "MONITOR => OK").await?;
+    monitor.expect("MONITOR => OK").await?;
     for key in ["first", "second"] {
-        call(&mut client, &format!("GET {key}")).await?;
+        client.run(&format!("GET {key}")).await?;
         // The proxy's own logins are shown too.
         let mut line = String::new();
         while !line.contains("GET") {
-            line = next(&mut monitor).await?;
+            line = monitor.next_reply().await?;
         }
         ensure!(line.contains(key), "each command is shown once: {line}");
     }
@@ -39,7 +37,7 @@ async fn subscribers_monitors_and_logins_outlive_their_server() -> Result<()> {
         let home = home_server(&cluster, &mut client).await?;
         cluster.inflict(&fault(home))?;
         let mut other = log_in(&proxy, "app secret").await?;
-        expect(&mut other, "PUBLISH nobody x => (integer) 0").await?;
+        other.expect("PUBLISH nobody x => (integer) 0").await?;
         ensure!(home_server(&cluster, &mut client).await? != home);
         await_push(&mut client, &format!("PUBLISH probe{round} x"), &mut subscriber, "[\"pmessage\"").await?;
         await_push(&mut client, &format!("INCR monitored{round}"), &mut monitor, "] \"").await?;
@@ -48,20 +46,18 @@ async fn subscribers_monitors_and_logins_outlive_their_server() -> Result<()> {
     }
 
     subscriber.send(&["RESET"]).await?;
-    while next(&mut subscriber).await? != "RESET" {}
-    wait::until("the subscription ends", async || {
-        expect(&mut client, "PUBSUB NUMSUB news => (integer) 0").await
-    })
-    .await?;
-    expect(&mut subscriber, "ACL WHOAMI => default").await?;
+    while subscriber.next_reply().await? != "RESET" {}
+    wait::until("the subscription ends", async || client.expect("PUBSUB NUMSUB news => (integer) 0").await)
+        .await?;
+    subscriber.expect("ACL WHOAMI => default").await?;
 
     let home = home_server(&cluster, &mut client).await?;
     client.send(&["DEBUG", "SLEEP", "20"]).await?;
     wait::until("the command runs", async || cluster.log(home).contains("DEBUG SLEEP 20")).await?;
     cluster.kill(home)?;
-    let reply = next(&mut client).await?;
+    let reply = client.next_reply().await?;
     ensure!(reply.contains("UNKNOWN"), "{reply}");
-    expect(&mut client, "PING => PONG").await
+    client.expect("PING => PONG").await
 }
 
 async fn info_counts_each_client_once(proxy: &Proxy, client: &mut Connection) -> Result<()> {
@@ -70,7 +66,7 @@ async fn info_counts_each_client_once(proxy: &Proxy, client: &mut Connection) ->
         idle.push(proxy.connect().await?);
     }
     wait::until("INFO counts the proxy's clients", async || {
-        let count: usize = info_fields(&call(client, "INFO clients").await?)["connected_clients"].parse()?;
+        let count: usize = info_fields(&client.run("INFO clients").await?)["connected_clients"].parse()?;
         ensure!(count / idle.len() == 1, "{count} clients");
         Ok(())
     })
@@ -88,7 +84,7 @@ async fn messages_keep_their_order(client: &mut Connection, subscriber: &mut Con
     );
     assert_eq!(replies[503].to_string(), "[OK, (integer) 1]");
     for n in 0..=502 {
-        assert_eq!(next(subscriber).await?, format!("[\"message\", \"news\", \"{n}\"]"));
+        assert_eq!(subscriber.next_reply().await?, format!("[\"message\", \"news\", \"{n}\"]"));
     }
     Ok(())
 }
@@ -103,7 +99,7 @@ async fn await_push(
 ) -> Result<()> {
     let argument = command.split(' ').nth(1).unwrap_or_default();
     wait::until(command, async || -> Result<()> {
-        let reply = call(client, command).await?;
+        let reply = client.run(command).await?;
         assert!(reply.integer().is_some(), "{command}: {reply}");
         while let Some(push) = listener.receive_within(std::time::Duration::from_millis(50)).await? {
             assert!(push.to_string().contains(pattern), "{push}");

@@ -15,8 +15,6 @@ use kvorum_testkit::client::http;
 use kvorum_testkit::wait::{self, TIMEOUT};
 use kvorum_testkit::{Cluster, Connection, Proxy};
 
-use super::call;
-
 /// Holds commands through any stall of the machine.
 pub(super) const HOLD: &str = "--failover-hold-ms=30000";
 
@@ -24,25 +22,10 @@ pub(super) const HOLD: &str = "--failover-hold-ms=30000";
 const KEEPS_SUBSCRIBERS: &str = "--pubsub-disconnect-on-gap=false";
 const SERVER_KEEPS_SUBSCRIBERS: &str = "pubsub-disconnect-on-gap = false";
 
-/// Runs lines of the form `COMMAND => part of the reply`.
-async fn expect(connection: &mut Connection, script: &str) -> Result<()> {
-    for line in script.lines().map(str::trim) {
-        let (command, expected) = line.split_once(" => ").context("a line needs an expected reply")?;
-        let reply = call(connection, command).await?;
-        ensure!(reply.to_string().contains(expected), "{line}: got {reply}");
-    }
-    Ok(())
-}
-
 async fn log_in(proxy: &Proxy, credentials: &str) -> Result<Connection> {
     let mut connection = proxy.connect().await?;
-    expect(&mut connection, &format!("AUTH {credentials} => OK")).await?;
+    connection.expect(&format!("AUTH {credentials} => OK")).await?;
     Ok(connection)
-}
-
-/// The next reply or message.
-async fn next(connection: &mut Connection) -> Result<String> {
-    Ok(connection.receive_within(TIMEOUT).await?.context("nothing arrived")?.to_string())
 }
 
 async fn expect_closed(connection: &mut Connection) -> Result<()> {
@@ -63,6 +46,6 @@ async fn await_http(proxy: &Proxy, path: &str, status: u16, text: &str) -> Resul
 
 /// The server that runs this client's administrative commands and carries its messages.
 pub(super) async fn home_server(cluster: &Cluster, client: &mut Connection) -> Result<u16> {
-    let reply = call(client, "CONFIG GET base-port").await?.to_string();
+    let reply = client.reply_to("CONFIG GET base-port").await?;
     cluster.numbers().find(|number| reply.contains(&cluster.base_port(*number).to_string())).context(reply)
 }

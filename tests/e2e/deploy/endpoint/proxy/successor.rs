@@ -6,7 +6,7 @@ use kvorum_testkit::os::binary;
 use kvorum_testkit::{Cluster, Proxy, Shape};
 
 use super::super::start;
-use super::{HOLD, await_http, expect, expect_closed, log_in};
+use super::{HOLD, await_http, expect_closed, log_in};
 use crate::suite::operate::backup::{backup, restore};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -25,15 +25,14 @@ async fn it_follows_restores_unless_it_is_pinned() -> Result<()> {
     let proxy = Proxy::start(&cluster, &[HOLD, &authority]).await?;
     let pinned = Proxy::start(&cluster, &["--failover-hold-ms=0", "--follow-successor=no"]).await?;
     await_http(&pinned, "/readyz", 200, "ok").await?;
-    expect(&mut cluster.connect(1, 0).await?, "ACL SETUSER app on >old ~* &* +@all => OK\nINCR n => 1")
-        .await?;
+    cluster.connect(1, 0).await?.expect("ACL SETUSER app on >old ~* &* +@all => OK\nINCR n => 1").await?;
     let mut writer = log_in(&proxy, "app old").await?;
     let mut subscriber = log_in(&proxy, "app old").await?;
-    expect(&mut subscriber, "SUBSCRIBE news => news").await?;
+    subscriber.expect("SUBSCRIBE news => news").await?;
     let mut blocked = log_in(&proxy, "app old").await?;
     blocked.send(&["BLPOP", "jobs", "0"]).await?;
     succeed(&mut backup(&cluster, 1, &cluster.dir().join("backups")))?;
-    expect(&mut writer, "INCR n => 2").await?;
+    writer.expect("INCR n => 2").await?;
 
     // This write is sent and never answered. It must not be resent to the successor.
     cluster.freeze(1)?;
@@ -46,13 +45,13 @@ async fn it_follows_restores_unless_it_is_pinned() -> Result<()> {
         expect_closed(client).await?;
     }
     let script = "GET n => \"1\"\nRPUSH jobs job => 1\nLLEN jobs => 1\nPUBLISH news hello => (integer) 0";
-    expect(&mut log_in(&proxy, "app old").await?, script).await?;
+    log_in(&proxy, "app old").await?.expect(script).await?;
     await_http(&proxy, "/readyz", 200, "ok").await?;
     ensure!(proxy.log().contains("switching to the cluster's successor"), "{}", proxy.log());
 
     await_http(&pinned, "/readyz", 503, "--follow-successor is off").await?;
     ensure!(pinned.log().contains("--follow-successor is off"), "{}", pinned.log());
-    expect(&mut pinned.connect().await?, "GET n => CLUSTERDOWN").await
+    pinned.connect().await?.expect("GET n => CLUSTERDOWN").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -60,10 +59,10 @@ async fn it_follows_a_recovery_of_a_restored_cluster_and_forgets_the_users() -> 
     let mut cluster = start(Shape::standalone(3, "quorum-fsync"), &[]).await?;
     let proxy = Proxy::start_with_seeds(&cluster, &[cluster.addr(1, 0)], &[HOLD]).await?;
     let mut admin = proxy.connect().await?;
-    expect(&mut admin, "INCR n => 1").await?;
+    admin.expect("INCR n => 1").await?;
     let place = cluster.dir().join("backups");
     succeed(&mut backup(&cluster, 1, &place))?;
-    expect(&mut admin, "INCR n => 2\nACL SETUSER late on >secret ~* +@all => OK").await?;
+    admin.expect("INCR n => 2\nACL SETUSER late on >secret ~* +@all => OK").await?;
     let mut late = log_in(&proxy, "late secret").await?;
 
     // The first successor never runs at a seed, and server 3 survives with the old cluster.
@@ -81,7 +80,7 @@ async fn it_follows_a_recovery_of_a_restored_cluster_and_forgets_the_users() -> 
     cluster.spawn(1)?;
 
     expect_closed(&mut late).await?;
-    expect(&mut proxy.connect().await?, "GET n => \"1\"\nAUTH late secret => WRONGPASS").await
+    proxy.connect().await?.expect("GET n => \"1\"\nAUTH late secret => WRONGPASS").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,7 +89,7 @@ async fn a_restore_test_at_a_seed_gets_no_clients_while_the_cluster_serves() -> 
     let mut copy = Cluster::prepare(binary::kvorum(), Shape::standalone(1, "quorum-fsync"))?;
     let proxy = Proxy::start_with_seeds(&cluster, &[copy.addr(1, 0), cluster.addr(1, 0)], &[HOLD]).await?;
     let mut client = proxy.connect().await?;
-    expect(&mut client, "INCR n => 1").await?;
+    client.expect("INCR n => 1").await?;
     let place = cluster.dir().join("backups");
     succeed(&mut backup(&cluster, 1, &place))?;
     succeed(&mut restore(&place, &copy, &[1], ""))?;
@@ -99,12 +98,12 @@ async fn a_restore_test_at_a_seed_gets_no_clients_while_the_cluster_serves() -> 
 
     // The server refuses new connections, and the open ones show that it serves.
     let mut direct = cluster.connect(1, 0).await?;
-    expect(&mut direct, "CONFIG SET maxclients 1 => OK").await?;
+    direct.expect("CONFIG SET maxclients 1 => OK").await?;
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
-    expect(&mut client, "INCR n => 2").await?;
-    expect(&mut copy.connect(1, 0).await?, "GET n => \"1\"").await?;
+    client.expect("INCR n => 2").await?;
+    copy.connect(1, 0).await?.expect("GET n => \"1\"").await?;
 
     cluster.kill(1)?;
     expect_closed(&mut client).await?;
-    expect(&mut proxy.connect().await?, "GET n => \"1\"").await
+    proxy.connect().await?.expect("GET n => \"1\"").await
 }

@@ -8,7 +8,6 @@ use kvorum_testkit::wait::TIMEOUT;
 use kvorum_testkit::{Connection, Value};
 use tokio::sync::watch;
 
-use super::super::call;
 use super::super::events::flatten;
 use super::table::{Row, Step};
 
@@ -38,9 +37,8 @@ impl Holder {
         let mut other = Connection::open(addr).await?;
         let key = format!("{{{tag}}}{name}");
         let script = format!("return'{name}'");
-        let sha =
-            call(&mut other, &format!("EVAL_RO return(redis.sha1hex(ARGV[1])) 1 {key} {script}")).await?;
-        let id = call(&mut client, "CLIENT ID").await?;
+        let sha = other.run(&format!("EVAL_RO return(redis.sha1hex(ARGV[1])) 1 {key} {script}")).await?;
+        let id = client.run("CLIENT ID").await?;
         let values = [
             ("$NAME", name.to_owned()),
             ("$KEY", key),
@@ -108,7 +106,7 @@ impl Holder {
 
     async fn ask_other(&mut self, command: &str, reply: &str) -> Result<()> {
         let command = self.fill(command);
-        let value = call(&mut self.other, &command).await?;
+        let value = self.other.run(&command).await?;
         let text = flatten(&value);
         ensure!(value.error().is_none() && matches(&self.fill(reply), &text), "got {text:?}");
         Ok(())
