@@ -2,7 +2,6 @@
 
 #![allow(clippy::print_stdout, reason = "a task talks to the person who runs it")]
 
-mod chaos;
 mod failover;
 mod footprint;
 mod fuzz;
@@ -44,8 +43,6 @@ enum Task {
     /// Tests with random input
     #[command(subcommand)]
     Fuzz(Fuzz),
-    /// Random faults in a cluster of containers, started from the compose files of this repository; needs root
-    Chaos(chaos::Args),
     /// Builds the previous release from the git history, and runs workloads while its servers are upgraded one by one
     Upgrade(upgrade::Args),
     /// Kills, pauses and cuts off leaders and transfers their leadership, compared with Redis Cluster and Sentinel; fails when a write is lost, a
@@ -221,7 +218,6 @@ fn run(task: Task) -> Result<()> {
         Task::Bench(Bench::Idle(args)) => block_on(footprint::idle::run(&args)),
         Task::Bench(Bench::Burst(args)) => block_on(scenario::connections::run_burst(&args)),
         Task::Bench(Bench::Leak(args)) => block_on(scenario::connections::run_leak(&args)),
-        Task::Chaos(args) => chaos::run(&args),
         Task::Upgrade(args) => upgrade::run(&args),
         Task::Soak(Soak::All(args)) => soak::all::run(&args),
         Task::Soak(Soak::Suites(args)) => soak::suites::run(&args),

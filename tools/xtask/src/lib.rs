@@ -4,6 +4,7 @@
 
 mod bare_machine;
 pub mod cargo;
+pub mod chaos;
 mod cpu;
 pub mod e2e_build;
 mod licences;

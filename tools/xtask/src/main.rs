@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use kvorum_xtask::e2e_build::E2eBuild;
-use kvorum_xtask::{cargo, manual, package, pgo, portability, runner};
+use kvorum_xtask::{cargo, chaos, manual, package, pgo, portability, runner};
 
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
@@ -47,7 +47,7 @@ enum Task {
     /// Tests with random input
     Fuzz(Passed),
     /// Random faults in a cluster of containers; needs root
-    Chaos(Passed),
+    Chaos(chaos::Args),
     /// Runs workloads while servers of earlier releases are upgraded one by one
     Upgrade(Passed),
     /// The effect of a lost leader on clients, beside Redis Cluster and Sentinel
@@ -89,6 +89,7 @@ fn run(task: Task) -> Result<()> {
         Task::Prepare => runner::prepare_all(),
         Task::Package(args) => package::run(&args),
         Task::Pgo(args) => pgo::run(&args),
+        Task::Chaos(args) => chaos::run(&args),
         Task::Portability(args) => portability::run(&args),
         _ => {
             let mut bench = cargo::command(&["run", "--quiet", "--package", "kvorum-bench", "--"]);

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use kvorum_testkit::os::binary::workspace;
 
-use kvorum_xtask::prepare;
-use kvorum_xtask::tools::Tool;
+use crate::cargo::workspace;
+use crate::prepare;
+use crate::tools::Tool;
 
 /// Arguments of `cargo xtask chaos`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Number of servers: 3 or 5
     #[arg(long, default_value_t = 3)]
     servers: u16,
@@ -33,7 +33,10 @@ pub(crate) struct Args {
 }
 
 /// Runs the test program on containers.
-pub(crate) fn run(args: &Args) -> Result<()> {
+///
+/// # Errors
+/// Unless the verdict is `HELD`.
+pub fn run(args: &Args) -> Result<()> {
     prepare::require(&[Tool::Root, Tool::Docker, Tool::Firewall])?;
     let mut test = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     test.args(["run", "-p", "kvorum-jepsen", "--", "test", "--target", "containers"])
