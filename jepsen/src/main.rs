@@ -1,4 +1,4 @@
-//! `cargo run -p kvorum-jepsen -- test --workload register --faults kill`: see the README beside this crate.
+//! `cargo xtask chaos test --workload register --faults kill`: see the README beside this crate.
 
 #![allow(clippy::print_stdout, reason = "a program that talks to the person who runs it")]
 

@@ -10,6 +10,15 @@ use serde_json::Value;
 
 use crate::cpu;
 
+/// Arguments that another program reads.
+#[derive(Debug, clap::Args)]
+#[command(disable_help_flag = true)]
+pub struct Passed {
+    /// Passed on unchanged
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    pub arguments: Vec<String>,
+}
+
 pub(crate) fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .ancestors()

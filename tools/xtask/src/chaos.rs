@@ -1,21 +1,28 @@
-//! `chaos`: random faults in a cluster of containers, started from the compose files in `deploy/docker` and `tests/chaos`.
+//! `chaos`: the entry point of the chaos tests. It starts `kvorum-jepsen`, which `jepsen/README.md` describes.
 
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use crate::cargo::workspace;
+use crate::cargo::{self, Passed};
 use crate::prepare;
 use crate::tools::Tool;
 
+const NOTES: &str = "\
+Without a command, this runs `test` on containers with these options, and needs root.
+The exit code is 0 for HELD, 1 for BROKEN, and 2 for NO VERDICT.";
+
 /// Arguments of `cargo xtask chaos`.
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, after_help = NOTES)]
 pub struct Args {
+    #[command(subcommand)]
+    command: Option<JepsenCommand>,
     /// Number of servers: 3 or 5
     #[arg(long, default_value_t = 3)]
     servers: u16,
-    /// Kinds of load, as `cargo run -p kvorum-jepsen -- list` shows them, or `all`
+    /// Workloads, as `list` shows them, or `all`
     #[arg(long, default_value = "register,append")]
     workload: String,
     /// Kinds of faults
@@ -27,31 +34,46 @@ pub struct Args {
     /// The seed of all random choices
     #[arg(long)]
     seed: Option<u64>,
-    /// Test this static program instead of building one
+    /// Test this static binary instead of building one
     #[arg(long, value_name = "FILE")]
     bin: Option<PathBuf>,
 }
 
-/// Runs the test program on containers.
+#[derive(Debug, clap::Subcommand)]
+enum JepsenCommand {
+    /// Runs a workload under random faults, on local processes or another --target
+    Test(Passed),
+    /// Injects one specific fault, and checks one guarantee
+    Scenario(Passed),
+    /// Fails leaders under clients that never retry
+    ExactlyOnce(Passed),
+    /// Sends random operator commands while servers are dead, slow or wiped
+    Lifecycle(Passed),
+    /// Lists the workloads, faults and scenarios
+    List(Passed),
+}
+
+/// Replaces this process with `kvorum-jepsen`, so that the exit code is that of its verdict.
 ///
 /// # Errors
-/// Unless the verdict is `HELD`.
+/// When a tool is missing, or cargo does not start.
 pub fn run(args: &Args) -> Result<()> {
-    prepare::require(&[Tool::Root, Tool::Docker, Tool::Firewall])?;
-    let mut test = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    test.args(["run", "-p", "kvorum-jepsen", "--", "test", "--target", "containers"])
-        .current_dir(workspace());
-    test.args(["--servers", &args.servers.to_string(), "--minutes", &args.minutes.to_string()]);
-    test.args(["--workload", &args.workload, "--faults", &args.faults]);
-    if let Some(seed) = args.seed {
-        test.args(["--seed", &seed.to_string()]);
+    let mut jepsen = cargo::command(&["run", "--package", "kvorum-jepsen", "--"]);
+    // Paths among the arguments are relative to the caller's directory.
+    jepsen.current_dir(std::env::current_dir()?);
+    if args.command.is_some() {
+        jepsen.args(std::env::args_os().skip_while(|argument| argument != "chaos").skip(1));
+    } else {
+        prepare::require(&[Tool::Root, Tool::Docker, Tool::Firewall])?;
+        jepsen.args(["test", "--target", "containers"]);
+        jepsen.args(["--servers", &args.servers.to_string(), "--minutes", &args.minutes.to_string()]);
+        jepsen.args(["--workload", &args.workload, "--faults", &args.faults]);
+        if let Some(seed) = args.seed {
+            jepsen.args(["--seed", &seed.to_string()]);
+        }
+        if let Some(binary) = &args.bin {
+            jepsen.arg("--bin").arg(binary);
+        }
     }
-    if let Some(program) = &args.bin {
-        test.arg("--bin").arg(program.canonicalize().with_context(|| format!("{}", program.display()))?);
-    }
-    ensure!(
-        test.status().context("starting cargo")?.success(),
-        "a promise was broken, or there is no verdict"
-    );
-    Ok(())
+    Err(jepsen.exec()).context("starting cargo")
 }

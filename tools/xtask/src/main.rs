@@ -6,6 +6,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
+use kvorum_xtask::cargo::Passed;
 use kvorum_xtask::e2e_build::E2eBuild;
 use kvorum_xtask::{cargo, chaos, manual, package, pgo, portability, runner};
 
@@ -46,20 +47,12 @@ enum Task {
     Soak(Passed),
     /// Tests with random input
     Fuzz(Passed),
-    /// Random faults in a cluster of containers; needs root
+    /// Chaos tests: workloads on real servers under faults, with a check of the history
     Chaos(chaos::Args),
     /// Runs workloads while servers of earlier releases are upgraded one by one
     Upgrade(Passed),
     /// The effect of a lost leader on clients, beside Redis Cluster and Sentinel
     Failover(Passed),
-}
-
-/// Arguments that another program reads.
-#[derive(Debug, clap::Args)]
-#[command(disable_help_flag = true)]
-struct Passed {
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    arguments: Vec<String>,
 }
 
 fn main() -> ExitCode {

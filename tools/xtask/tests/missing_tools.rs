@@ -33,6 +33,10 @@ for name in nice redis-cli redis-benchmark; do cp cargo $name; done
 
 /// Whether the command succeeded, and its output.
 fn xtask_test(ci: &str, arguments: &[&str]) -> (bool, String) {
+    xtask(ci, &[&["test"], arguments].concat())
+}
+
+fn xtask(ci: &str, arguments: &[&str]) -> (bool, String) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     assert!(
         Command::new("sh")
@@ -44,7 +48,7 @@ fn xtask_test(ci: &str, arguments: &[&str]) -> (bool, String) {
             .success()
     );
     let mut xtask = Command::new(env!("CARGO_BIN_EXE_kvorum-xtask"));
-    xtask.arg("test").args(arguments).env_clear().env("CI", ci);
+    xtask.args(arguments).env_clear().env("CI", ci);
     let output = xtask.env("PATH", dir.path()).env("CARGO_TARGET_DIR", dir.path()).output().unwrap();
     (output.status.success(), String::from_utf8(output.stdout).unwrap())
 }
@@ -76,6 +80,15 @@ fn since_selects_by_the_changed_files() {
     let (succeeded, output) = xtask_test("", &["--since=main"]);
     assert!(succeeded && output.contains("quick: ok") && output.contains("burst: ok"), "{output}");
     assert!(!output.contains("leader_kill"), "{output}");
+}
+
+#[test]
+fn a_chaos_command_reaches_jepsen_unchanged_and_needs_no_docker() {
+    let (succeeded, output) = xtask("", &["chaos", "test", "--seed", "7", "--help"]);
+    assert!(succeeded, "{output}");
+    assert!(output.contains("ran run --package kvorum-jepsen -- test --seed 7 --help\n"), "{output}");
+    let (succeeded, output) = xtask("", &["chaos", "--seed", "7", "test"]);
+    assert!(!succeeded, "the seed was dropped: {output}");
 }
 
 #[test]
