@@ -138,7 +138,11 @@ pub fn prepare_all() -> Result<()> {
 pub fn soak(suite: &str, numbers: &[(&str, u64)]) -> Result<()> {
     require(&Vec::from_iter(Selection::of(&[suite.to_owned()])?.tools()))?;
     let build = E2eBuild::run()?;
-    let mut command = end_to_end(&build, Suite::named(suite)?, &build.server);
+    let module = Suite::named(suite)?;
+    // A soak run outlasts the time limit of `Report::test`, which would otherwise check this.
+    let tests = cargo::output(end_to_end(&build, module, &build.server).arg("--list"))?;
+    ensure!(tests.contains(": test"), "{suite} has no test");
+    let mut command = end_to_end(&build, module, &build.server);
     command.envs(numbers.iter().map(|(name, number)| (name, number.to_string())));
     ensure!(command.status().context("starting the tests")?.success(), "{suite} failed");
     Ok(())

@@ -13,7 +13,10 @@ command -v redis-server || echo "no Redis for \$*"
 for name in e2e simulation bugs kvorum kvorum-jepsen; do
   echo '{"profile":{"test":false},"target":{"name":"'\$name'"},"executable":"$PWD/cargo"}'
 done
-echo "test result: ok. 1 passed; 0 failed; 0 ignored"
+# With CI=no-tests, the filter matches nothing.
+passed=1
+[ "\$CI" != no-tests ] || passed=0
+echo "test result: ok. \$passed passed; 0 failed; 0 ignored"
 END
 cat > python3 <<'END'
 #!/bin/sh
@@ -89,6 +92,12 @@ fn a_chaos_command_reaches_jepsen_unchanged_and_needs_no_docker() {
     assert!(output.contains("ran run --package kvorum-jepsen -- test --seed 7 --help\n"), "{output}");
     let (succeeded, output) = xtask("", &["chaos", "--seed", "7", "test"]);
     assert!(!succeeded, "the seed was dropped: {output}");
+}
+
+#[test]
+fn a_suite_whose_filter_matches_no_test_is_a_failure() {
+    let (succeeded, output) = xtask_test("no-tests", &["leader_kill"]);
+    assert!(!succeeded && output.contains("FAILED: ran no test"), "{output}");
 }
 
 #[test]
