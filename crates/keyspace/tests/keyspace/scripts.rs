@@ -1,5 +1,5 @@
 //! Runs the golden scripts of `scripts/` on the bare keyspace. [`kvorum_testkit::golden`] describes their
-//! format. The target `peers` runs them on Redis, and the end-to-end suite `scripts` on a cluster.
+//! format. The target `peers` runs them on Redis, and the end-to-end suite `golden_scripts` on a cluster.
 //!
 //! `UPDATE_SCRIPTS=1` writes the replies of the bare keyspace into the scripts.
 
