@@ -116,7 +116,7 @@ pub fn slots(view: &View, out: &mut dyn Sink) {
 
 /// CLUSTER SHARDS. `offset` gives the replication offset to show for a replica, 0 if it is not known.
 ///
-/// Valkey's `availability-zone` is left out: see the frontend's `adaptations::NO_ZONE_IN_SHARDS`.
+/// Valkey's `availability-zone` is left out: see `kvorum_connection::adaptations::NO_ZONE_IN_SHARDS`.
 pub fn shards(view: &View, offset: &dyn Fn(ReplicaId) -> u64, out: &mut dyn Sink) {
     out.array(view.topology.shards.len());
     for shard in &view.topology.shards {

@@ -101,7 +101,7 @@ pub const IMPORT_MODE: &str = "import-mode";
 /// The changes of keys that subscribers are told of.
 pub const NOTIFY_EVENTS: &str = "notify-keyspace-events";
 
-/// 1 if the frontend's `adaptations::SHORTER_HOLD` is on.
+/// 1 if `kvorum_connection::adaptations::SHORTER_HOLD` is on.
 pub const ADAPTIVE_HOLD: &str = "adaptive-failover-hold";
 
 /// The number of a [`CrossSlot`] mode.

@@ -2,7 +2,7 @@
 //!
 //! [`Config::load`] reads a file, the environment and the flags into a [`Config`]. [`Settings`] holds the
 //! current values of a running server, which CONFIG SET and reloads change. The CONFIG command itself is in
-//! `kvorum-frontend`.
+//! `kvorum-connection`.
 
 mod error;
 mod limits;
@@ -23,7 +23,7 @@ pub use settings::reload::Reloaded;
 pub use settings::{Config, ServerSetting, SettingChange, Settings, is_secret_setting, reachable};
 pub use sources::proxy::{ProxyConfig, ProxyFlags, UpstreamTls};
 pub use sources::rewrite::{RewriteError, RewriteScope, replace_file, rewrite_users};
-pub use sources::{Source, unknown_variable, whitespace_warning};
+pub use sources::{DataDirectory, Source, unknown_variable, whitespace_warning};
 pub use units::{Bytes, parse_bytes};
 pub use values::{
     AuthClients, Bootstrap, BootstrapDurability, DebugCommand, EndpointAnnounce, EndpointOrder,

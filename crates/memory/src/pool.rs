@@ -126,7 +126,7 @@ impl MemoryPool {
     }
 
     /// The data of a replica has changed its size.
-    pub(crate) fn resize_data(&self, old: u64, new: u64) {
+    pub fn resize_data(&self, old: u64, new: u64) {
         if old != new {
             self.0.data_bytes.fetch_add(new.wrapping_sub(old), Relaxed);
         }
@@ -138,7 +138,7 @@ impl MemoryPool {
     }
 
     /// See [`PoolLimits::data`].
-    pub(crate) fn data_limit(&self) -> u64 {
+    pub fn data_limit(&self) -> u64 {
         self.0.data_limit.load(Relaxed)
     }
 

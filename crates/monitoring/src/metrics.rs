@@ -9,10 +9,11 @@
 use crate::import;
 use kvorum_config::Config;
 use kvorum_frontend::{
-    MemoryReport, OomCause, PortSnapshot, PortStatus, ProxyStatus, REDIS_VERSION, ServerSnapshot,
-    ServerStatus, TlsStatus, process_start,
+    MemoryReport, OomCause, PortSnapshot, PortStatus, REDIS_VERSION, ServerSnapshot, ServerStatus, TlsStatus,
+    process_start,
 };
 use kvorum_node::{Buckets, CrossSlotStats, Metrics, Node, Shard};
+use kvorum_proxy::{ProxySnapshot, ProxyStatus};
 use prometheus::TextEncoder;
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::BTreeMap;
@@ -99,10 +100,10 @@ pub(crate) fn render(node: &Node, status: &ServerStatus, health: impl FnOnce(&mu
 /// All metrics of a proxy.
 pub(crate) fn render_proxy(proxy: &ProxyStatus) -> String {
     let mut out = Exposition::default();
-    let status = proxy.common();
+    let status = ServerStatus::of_proxy(proxy.context());
     endpoint(&status, &mut out);
     stalls(&status, &mut out);
-    proxy.metrics(&mut out);
+    proxy_metrics(proxy.snapshot(), &mut out);
     certificates(&proxy.tls(), &mut out);
     access(&status.snapshot(), &mut out);
     process(&mut out);
@@ -615,5 +616,30 @@ fn memory(report: &MemoryReport, out: &mut dyn Metrics) {
             &[("use", name)],
             bytes as f64,
         );
+    }
+}
+
+fn proxy_metrics(snapshot: ProxySnapshot, out: &mut dyn Metrics) {
+    let ProxySnapshot { is_connected, users, servers_lost, messages_lost, resubscriptions } = snapshot;
+    out.gauge("kvorum_proxy_connected", "Whether a server answers the proxy.", &[], is_connected.into());
+    out.gauge("kvorum_proxy_users", "Users with connections to servers.", &[], users as f64);
+    for (name, help, counter) in [
+        (
+            "kvorum_proxy_server_disconnects_total",
+            "Status connections that failed or timed out.",
+            servers_lost,
+        ),
+        (
+            "kvorum_proxy_unconfirmed_messages_total",
+            "Published messages that no server confirmed.",
+            messages_lost,
+        ),
+        (
+            "kvorum_proxy_resubscriptions_total",
+            "Subscribers and monitors that were restored.",
+            resubscriptions,
+        ),
+    ] {
+        out.counter(name, help, &[], counter as f64);
     }
 }

@@ -1,8 +1,8 @@
 //! The Kvorum database as a library: one server of a cluster, without any client protocol.
 //!
 //! A [`Node`] keeps its identity and log in a directory, talks to its peers, follows the topology and opens a
-//! [`Shard`] for each replica that the topology puts on it. Callers hand a shard [`Batch`]es of commands and
-//! get replies through a [`ReplySink`]; they ask the [`kvorum_cluster::View`] where a command belongs.
+//! [`Shard`] for each replica that the topology puts on it. Callers hand a shard [`Batch`](kvorum_replica::Batch)es of commands and
+//! get replies through a [`ReplySink`](kvorum_replica::ReplySink); they ask the [`kvorum_cluster::View`] where a command belongs.
 //!
 //! Guarantee: when the replies of a batch arrive, a majority holds its writes, as durably as the cluster is configured.
 //! An error is definite (the batch did not run) or indefinite (the batch may have run).
@@ -31,7 +31,7 @@
 //! | `local` | this server's settings, platform, identity, tasks and view of the cluster, and who may use its peer port |
 //! | `data_dir` | the small files of the data directory |
 //! | `control` | requests between servers: their types, transport, errors and version checks |
-//! | `memory` | the budget and the pool, copies of data, and defragmentation |
+//! | `memory` | the budget, copies of data, and defragmentation |
 
 mod admin;
 mod control;
@@ -60,8 +60,7 @@ pub use control::proof::{AdminCredentials, Login, Proof};
 pub use control::rpc::{Exchange, PeerCall, PeerRpc, Rpc};
 pub use control::version::{Build, IncompatibleVersion};
 pub use control::{
-    ControlError, Indefinite, LeaderTransferError, NoRoom, PlanError, RecoveryRejection, Rejection,
-    Shortfall, Unavailable,
+    ControlError, Indefinite, NoRoom, PlanError, RecoveryRejection, Rejection, Shortfall, Unavailable,
 };
 pub use data_dir::applying::Interrupted;
 pub use data_dir::identity::IdentityError;
@@ -83,45 +82,37 @@ pub use leadership::transfer::TransferReason;
 pub use local::ServerIdentity;
 pub use local::access::members::{PeerPort, has_unguarded_cluster};
 pub use local::access::{Administrators, PeerAccess};
-pub use local::config::{CHUNK_BYTES, FollowerReads, LEADER_CALM, NodeConfig, ReadMode, Timing};
+pub use local::config::{FollowerReads, LEADER_CALM, NodeConfig, ReadMode, Timing};
 pub use local::error::{Failure, StartError};
 pub use local::platform::{Observer, Platform, boot_id};
 pub use local::set_aside::FormerPlace;
 pub use local::time::{SystemTimeSource, TimeSource};
-pub use memory::budget::MeasuredMemory;
 pub use memory::copies::CopyStream;
 pub use memory::defrag::{DefragStats, Heap, HeapUsage, ReplayDefragmenter};
-pub use memory::pool::{MemoryPool, MemoryUse, PoolLimits, Reservation};
-pub use meta::users::UsersError;
 pub use moves::{
     ConversionReport, CrossSlotRules, MigrationStats, MovesStatus, PlannedMove, Progress, Reshard,
     ReshardPlan, ReshardRequest, Weight,
 };
 pub use node::Node;
 pub use peer::archive::{ArchiveCall, ArchiveTransport};
-pub use peer::client_uses::{ClientUse, StandaloneFeature};
 pub use peer::console::{AnswersConsole, Diagnosis};
-pub use peer::forward::{ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded};
+pub use peer::forward::{ForwardError, ForwardedClient, RunsForwarded};
 pub use peer::link::LinkGreeting;
 pub use peer::presence::PresenceTransport;
-pub use peer::pubsub::lane::RESEND_TIME;
-pub use peer::pubsub::publish::{EndpointEvent, EventSender, MessageId, Propagation};
+pub use peer::pubsub::publish::{EndpointEvent, EventSender, Propagation};
 pub use recovery::{RecoveryPlan, RecoveryRequest, ShardPlan, ShardRequest, Survivor, UploadChunk};
-pub use shard::batch::{Batch, LongRead, ReplySink};
-pub use shard::blocked::{Revoker, Served, Waiter};
+pub use shard::Shard;
 pub use shard::copy::{CopyError, ReplayPoint, ShardCut};
 pub use shard::databases::{DatabaseStatus, Databases};
 pub use shard::debug::{DebugCopy, DebugError};
 pub use shard::epochs::{CrossSlotStats, EpochPause, HeldLock, LockWaits};
-pub use shard::follower_reads::MASTER_DOWN;
 pub use shard::load::Load;
 pub use shard::memory::Occupancy;
 pub use shard::proposer::submission::SubmitError;
-pub use shard::publication::Publication;
 pub use shard::rounds::{PartClient, PartError, PartTerms, Prepared};
-pub use shard::sessions::{BatchVerdict, RecoveredReplies, SessionError, ShardSession, SinkContents};
+pub use shard::sessions::can_be_logged_whole;
+pub use shard::sessions::{BatchVerdict, RecoveredReplies, SessionError, ShardSession};
 pub use shard::state::{ChangeListener, ChangePlace};
-pub use shard::{ReadError, Shard};
 
 /// Whether this is a test build, in which `KVORUM_BUG` can enable a seeded bug.
 pub const HAS_SEEDED_BUGS: bool = cfg!(feature = "bugs");

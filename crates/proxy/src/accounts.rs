@@ -1,16 +1,16 @@
 //! The users that have authenticated at this proxy, and their rules.
 //!
-//! Contract: the port's [`Users`](crate::client::auth::Users) contain exactly the users with an [`Account`], without
+//! Contract: the port's [`Users`](kvorum_connection::client::auth::Users) contain exactly the users with an [`Account`], without
 //! password hashes. While `default` has no account, it appears as a user that needs a password.
 
 use super::account::Account;
 use super::{Shared, follow};
-use crate::acl::{DEFAULT, to_text};
-use crate::client::auth::login;
-use crate::client::counts::ClientCounts;
-use crate::port::Port;
 use kvorum_cluster::{StoredUser, StoredUsers};
 use kvorum_config::Password;
+use kvorum_connection::acl::{DEFAULT, to_text};
+use kvorum_connection::client::auth::login;
+use kvorum_connection::client::counts::ClientCounts;
+use kvorum_connection::port::Port;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

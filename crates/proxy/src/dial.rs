@@ -1,12 +1,12 @@
 //! Opens connections to servers. Host names are resolved and TLS files are checked for every connection.
 
 use super::error::UpstreamError;
-use crate::client::counts::ClientReport;
-use crate::client::monitor::OUTBOX_BYTES;
-use crate::command::proxy_protocol::clients::claim_prefix;
-use crate::command::proxy_protocol::for_proxy::{POLL_MARK, POLL_TIME, Status};
 use kvorum_cluster::Address;
 use kvorum_config::UpstreamTls;
+use kvorum_connection::client::counts::ClientReport;
+use kvorum_connection::client::monitor::OUTBOX_BYTES;
+use kvorum_connection::command::proxy_protocol::clients::claim_prefix;
+use kvorum_connection::command::proxy_protocol::for_proxy::{POLL_MARK, POLL_TIME, Status};
 use kvorum_keyspace::Error;
 use kvorum_resp::client::{Client, ClientLimits, Reply};
 use kvorum_tls::{Dialer, Stream, TlsError};
@@ -128,7 +128,7 @@ impl ServerConnection {
     /// with the `client` that has supplied the password.
     pub(super) async fn authenticate(
         &mut self,
-        client: Option<&crate::client::Client>,
+        client: Option<&kvorum_connection::client::Client>,
         user: &[u8],
         password: &[u8],
     ) -> Result<bool, UpstreamError> {

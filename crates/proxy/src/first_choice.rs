@@ -4,10 +4,10 @@
 
 use super::error::UpstreamError;
 use super::servers::{Failures, Servers};
-use crate::command::proxy_protocol::for_proxy::Status;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::Address;
+use kvorum_connection::command::proxy_protocol::for_proxy::Status;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 

@@ -8,10 +8,10 @@ use super::account::Account;
 use super::dial::{STEP_TIMEOUT, ServerConnection};
 use super::error::{RETRY_PAUSE, UpstreamError};
 use super::servers::Failures;
-use crate::acl::DEFAULT;
-use crate::client::counts::ClientCounts;
-use crate::command::proxy_protocol::for_proxy::{POLL_TIME, Status};
 use kvorum_cluster::Address;
+use kvorum_connection::acl::DEFAULT;
+use kvorum_connection::client::counts::ClientCounts;
+use kvorum_connection::command::proxy_protocol::for_proxy::{POLL_TIME, Status};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -174,7 +174,7 @@ impl Follower {
             } else {
                 connection.poll(&[&answer, report.counts.connected.to_string().as_bytes()]).await?
             };
-            answer = crate::command::proxy_protocol::for_proxy::answer(
+            answer = kvorum_connection::command::proxy_protocol::for_proxy::answer(
                 &account.shared.port,
                 &account.name,
                 &question,

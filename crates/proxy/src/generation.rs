@@ -9,21 +9,25 @@ use super::servers::{Failures, Seeds, Servers};
 use super::successor::await_successor;
 use super::turns::Turns;
 use super::upstream::ClusterUpstream;
-use super::{Shared, follow, shares};
-use crate::client::Flag;
-use crate::client::tracking::Tracking;
-use crate::command::role::proxy::is_counted_locally;
-use crate::connection::accept::endpoint_listener::EndpointListener;
-use crate::connection::accept::listener;
-use crate::port::backend::vacancy::PortBackend;
-use crate::port::role::PortRole;
-use crate::port::server::shutdown::Control;
-use crate::port::state::PortState;
-use crate::port::{Port, client_memory, random_hex};
-use crate::serve::reload::LiveSettings;
-use crate::stats::{SAMPLE_INTERVAL, clock};
+use super::{Shared, follow};
+use crate::role::ProxyRole;
 use kvorum_config::{Config, usable_memory_bytes};
-use kvorum_node::{MemoryPool, PoolLimits};
+use kvorum_connection::client::Flag;
+use kvorum_connection::client::tracking::Tracking;
+use kvorum_connection::command::role::relay::is_counted_locally;
+use kvorum_connection::connection::accept::endpoint_listener::{EndpointListener, Spawn};
+use kvorum_connection::connection::accept::listener;
+use kvorum_connection::connection::accept::listener::Registration;
+use kvorum_connection::connection::serve;
+use kvorum_connection::limits::allowance::Shares;
+use kvorum_connection::port::backend::absent::NoReplica;
+use kvorum_connection::port::role::PortRole;
+use kvorum_connection::port::server::shutdown::Control;
+use kvorum_connection::port::state::PortState;
+use kvorum_connection::port::{Port, client_memory, random_hex};
+use kvorum_connection::process::reload::LiveSettings;
+use kvorum_connection::stats::{SAMPLE_INTERVAL, clock};
+use kvorum_memory::{MemoryPool, PoolLimits};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -39,6 +43,8 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What all generations are made from.
 pub(super) struct Blueprint {
+    /// The files and memory for clients, by the configured limits.
+    pub(crate) shares: Shares,
     pub(super) clients: Config,
     pub(super) settings: LiveSettings,
     pub(super) seeds: Arc<Seeds>,
@@ -49,14 +55,15 @@ pub(super) struct Blueprint {
 
 pub(super) struct Generation {
     pub(super) shared: Arc<Shared>,
-    pub(super) endpoint: Arc<PortState<PortBackend>>,
+    pub(super) endpoint: Arc<PortState<NoReplica>>,
+    upstream: Arc<ClusterUpstream>,
     _tasks: JoinSet<()>,
 }
 
 impl Generation {
     /// Without an ID, the seeds determine the cluster.
     pub(super) fn start(blueprint: &Blueprint, cluster_id: Option<String>) -> Generation {
-        let shares = shares(blueprint.clients.maxmemory_clients);
+        let shares = blueprint.shares;
         let pool = MemoryPool::new(PoolLimits { shared: shares.spare_bytes, ..PoolLimits::NONE });
         let server = blueprint.settings.context(Control::default(), pool.clone(), "");
         server.allowance.set(shares);
@@ -65,10 +72,10 @@ impl Generation {
         server.client_ids.start_proxy();
 
         let mut port = Port::endpoint(blueprint.clients.endpoint_port, 0, random_hex(), Arc::clone(&server));
-        port.role = PortRole::Proxy(OnceLock::new());
+        port.role = PortRole::Proxy;
         port.stats.start_reporting(is_counted_locally);
         port.tracking = Tracking::new(&pool);
-        let endpoint = Arc::new(PortState::new(port, None));
+        let endpoint = Arc::new(PortState::new(port));
         server.all_ports.set_endpoint(&endpoint);
         let shared = Arc::new(Shared {
             port: Arc::clone(&endpoint.port),
@@ -90,14 +97,13 @@ impl Generation {
         });
         let upstream = Arc::new(ClusterUpstream::new(&shared));
         endpoint.set_routers(upstream.clone());
-        endpoint.port.role.set_upstream(upstream);
 
         let mut tasks = JoinSet::new();
         tasks.spawn(follow::discover(Arc::clone(&shared)));
         tasks.spawn(enforce_limits(Arc::clone(&endpoint.port)));
-        tasks.spawn(super::report::run(Arc::clone(&shared)));
+        tasks.spawn(crate::report::run(Arc::clone(&shared)));
         tasks.spawn(close_unused(Arc::clone(&shared)));
-        Generation { shared, endpoint, _tasks: tasks }
+        Generation { shared, endpoint, upstream, _tasks: tasks }
     }
 
     /// Accepts clients for this generation and its successors until `stopped` closes. Returns the last one.
@@ -110,7 +116,7 @@ impl Generation {
     ) -> Generation {
         let mut predecessors = Vec::new();
         loop {
-            let mut listener = EndpointListener::new(Arc::clone(&self.endpoint));
+            let mut listener = EndpointListener::new(Arc::clone(&self.endpoint.port), self.spawner());
             let successor = tokio::select! {
                 () = listener.accept(tcp.as_ref(), unix.as_ref(), &mut stopped) => None,
                 cluster_id = await_successor(&self.shared, &predecessors, blueprint.is_pinned) => Some(cluster_id),
@@ -124,6 +130,22 @@ impl Generation {
             self = Generation::start(&blueprint, successor);
             current.send_replace(Arc::clone(&self.shared));
         }
+    }
+
+    fn spawner(&self) -> Spawn {
+        let endpoint = Arc::clone(&self.endpoint);
+        let upstream = Arc::clone(&self.upstream);
+        Box::new(move |client, opening| {
+            let endpoint = Arc::clone(&endpoint);
+            let upstream = Arc::clone(&upstream);
+            tokio::spawn(async move {
+                let _registration = Registration(&endpoint.port, &client);
+                if let Some(socket) = opening.await {
+                    let role = Arc::new(ProxyRole::new(upstream, Arc::clone(&client)));
+                    serve(&endpoint, socket, &client, role).await;
+                }
+            });
+        })
     }
 
     /// Disconnects the clients, and gives up all that is pending. The empty port and its upstream refer to each

@@ -2,15 +2,13 @@
 
 use super::Shared;
 use super::error::UpstreamError;
-use crate::port::server::tls::{TlsSide, TlsStatus};
-use crate::serve::status::ServerStatus;
 use futures::future::{BoxFuture, join_all};
+use kvorum_connection::port::ServerContext;
+use kvorum_connection::port::server::tls::{TlsSide, TlsStatus};
 use kvorum_endpoint::ShardView;
-use kvorum_node::Metrics;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
@@ -24,6 +22,21 @@ pub(super) struct Counters {
     pub(super) servers_lost: AtomicU64,
     pub(super) messages_lost: AtomicU64,
     pub(super) resubscriptions: AtomicU64,
+}
+
+/// The state of a proxy, and its counts since the start.
+#[derive(Clone, Copy, Debug)]
+pub struct ProxySnapshot {
+    /// Whether a server answers.
+    pub is_connected: bool,
+    /// Users with connections to servers.
+    pub users: usize,
+    /// Status connections that failed or timed out.
+    pub servers_lost: u64,
+    /// Published messages that no server confirmed.
+    pub messages_lost: u64,
+    /// Subscribers and monitors that were restored.
+    pub resubscriptions: u64,
 }
 
 /// A handle for observing a proxy.
@@ -42,8 +55,8 @@ impl ProxyStatus {
     }
 
     /// The state that a proxy has in common with a server: its endpoint, links and TLS.
-    pub fn common(&self) -> ServerStatus {
-        ServerStatus::new(Arc::clone(&self.shared().port.server), Default::default())
+    pub fn context(&self) -> Arc<ServerContext> {
+        Arc::clone(&self.shared().port.server)
     }
 
     /// The state of the certificates for clients and servers.
@@ -71,6 +84,19 @@ impl ProxyStatus {
                 }
             }
         })
+    }
+
+    /// The figures that only a proxy has.
+    pub fn snapshot(&self) -> ProxySnapshot {
+        let shared = self.shared();
+        let is_connected = shared.contact.lock().is_ok();
+        ProxySnapshot {
+            is_connected,
+            users: shared.accounts.all().len(),
+            servers_lost: shared.counters.servers_lost.load(Ordering::Relaxed),
+            messages_lost: shared.counters.messages_lost.load(Ordering::Relaxed),
+            resubscriptions: shared.counters.resubscriptions.load(Ordering::Relaxed),
+        }
     }
 
     async fn check(&self) -> Vec<String> {
@@ -102,34 +128,5 @@ impl ProxyStatus {
         let outcome = timeout(CHECK_TIMEOUT, servers.connect(address.clone())).await;
         let error = outcome.unwrap_or(Err(UpstreamError::Timeout)).err()?;
         Some(format!("shard {}: leader {address}: {error}", shard.id.0))
-    }
-
-    /// Reports the metrics that only a proxy has.
-    pub fn metrics(&self, out: &mut dyn Metrics) {
-        let shared = self.shared();
-        let is_connected = shared.contact.lock().is_ok();
-        out.gauge("kvorum_proxy_connected", "Whether a server answers the proxy.", &[], is_connected.into());
-        let users = shared.accounts.all().len();
-        out.gauge("kvorum_proxy_users", "Users with connections to servers.", &[], users as f64);
-        let Counters { servers_lost, messages_lost, resubscriptions } = &shared.counters;
-        for (name, help, counter) in [
-            (
-                "kvorum_proxy_server_disconnects_total",
-                "Status connections that failed or timed out.",
-                servers_lost,
-            ),
-            (
-                "kvorum_proxy_unconfirmed_messages_total",
-                "Published messages that no server confirmed.",
-                messages_lost,
-            ),
-            (
-                "kvorum_proxy_resubscriptions_total",
-                "Subscribers and monitors that were restored.",
-                resubscriptions,
-            ),
-        ] {
-            out.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
-        }
     }
 }

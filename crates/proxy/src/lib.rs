@@ -11,15 +11,14 @@ mod account;
 mod accounts;
 mod dial;
 mod error;
-mod feed;
 mod first_choice;
 mod follow;
 mod generation;
 mod health;
 mod limits;
-mod monitor;
-mod publish;
+mod pubsub;
 mod report;
+mod role;
 mod sentinel;
 mod servers;
 mod successor;
@@ -27,6 +26,7 @@ mod turns;
 mod upstream;
 mod verify;
 
+pub use health::ProxySnapshot;
 pub use health::ProxyStatus;
 
 use self::account::Account;
@@ -38,19 +38,18 @@ use self::health::Counters;
 use self::limits::shares;
 use self::servers::{Failures, Seeds, Servers};
 use self::turns::Turns;
-use crate::client::{Client, Flag};
-use crate::command::proxy_protocol::for_proxy::Status;
-use crate::connection::accept::listener;
-use crate::port::Port;
-use crate::sentinel::SentinelPort;
-use crate::serve::ServeError;
-use crate::serve::endpoint::open_listeners;
-use crate::serve::reload::LiveSettings;
-use crate::serve::watchdog::{Watchdog, WatchdogThread};
-use crate::stats::clock;
 use futures::future::BoxFuture;
 use kvorum_cluster::Mode;
 use kvorum_config::{ClientLimitValues, ConfigError, Password, ProxyConfig};
+use kvorum_connection::client::{Client, Flag};
+use kvorum_connection::command::proxy_protocol::for_proxy::Status;
+use kvorum_connection::connection::accept::listener;
+use kvorum_connection::port::Port;
+use kvorum_connection::process::listeners::{ServeError, open_listeners};
+use kvorum_connection::process::reload::LiveSettings;
+use kvorum_connection::process::watchdog::{Watchdog, WatchdogThread};
+use kvorum_connection::sentinel::SentinelPort;
+use kvorum_connection::stats::clock;
 use kvorum_tls::TlsError;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -97,15 +96,19 @@ impl Proxy {
     /// See [`ProxyError`].
     pub fn start(config: ProxyConfig) -> Result<Proxy, ProxyError> {
         clock::process_start();
-        let connections = shares(config.clients.maxmemory_clients).connections;
-        if connections < config.clients.maxclients {
-            warn!(connections, "the open file limit allows fewer clients than maxclients");
+        let shares = shares(config.clients.maxmemory_clients);
+        if shares.connections < config.clients.maxclients {
+            warn!(
+                connections = shares.connections,
+                "the open file limit allows fewer clients than maxclients"
+            );
         }
         let sentinel_names = config.sentinel_names.clone();
         let blueprint = Blueprint {
             clients: config.clients.clone(),
             settings: LiveSettings::new(config.clients.clone(), None)?,
             own_settings: config.own_settings.clone(),
+            shares,
             is_pinned: !config.follows_successor,
             seeds: Arc::new(Seeds::new(config)?),
             stopping: CancellationToken::new(),
@@ -118,7 +121,12 @@ impl Proxy {
         }
         let watchdog = Watchdog::of_proxy(server).spawn();
         let mut tasks = JoinSet::new();
-        tasks.spawn(crate::serve::certificates::watch_files(Arc::clone(server), None));
+        tasks.spawn(kvorum_connection::process::certificates::watch_files(
+            Arc::clone(server),
+            None,
+            || None,
+            clock::after,
+        ));
         let (switched, current) = watch::channel(Arc::clone(&first.shared));
         let sentinel = sentinel::open(&blueprint, sentinel_names, current.clone())?;
         let (stop, stopped) = watch::channel(());

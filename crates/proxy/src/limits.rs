@@ -2,9 +2,9 @@
 
 use super::Shared;
 use super::account::Account;
-use crate::command::proxy_protocol::for_proxy::Status;
-use crate::limits::allowance::{Resources, Shares};
 use kvorum_config::{MemoryLimit, usable_memory_bytes};
+use kvorum_connection::command::proxy_protocol::for_proxy::Status;
+use kvorum_connection::limits::allowance::{Resources, Shares};
 use kvorum_keyspace::Args;
 use tracing::{info, warn};
 

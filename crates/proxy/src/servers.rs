@@ -5,12 +5,12 @@
 
 use super::dial::{ReloadingDialer, ServerConnection};
 use super::error::UpstreamError;
-use crate::command::proxy_protocol::for_proxy::Status;
-use crate::limits::allowance::Allowance;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::{Address, FeatureLevel, UnservedLevel};
 use kvorum_config::{PeerAddresses, ProxyConfig};
+use kvorum_connection::command::proxy_protocol::for_proxy::Status;
+use kvorum_connection::limits::allowance::Allowance;
 use kvorum_endpoint::ClusterView;
 use kvorum_tls::TlsError;
 use parking_lot::Mutex;
@@ -74,7 +74,7 @@ impl From<Failures> for UpstreamError {
 }
 
 impl Servers {
-    /// Without an ID, the seeds [determine](super::first_choice) the cluster.
+    /// Without an ID, the seeds [determine](crate::first_choice) the cluster.
     pub(super) fn new(seeds: Arc<Seeds>, cluster_id: Option<String>, allowance: Arc<Allowance>) -> Servers {
         Servers {
             seeds,
@@ -169,7 +169,7 @@ impl Servers {
         is_suitable: impl Fn(&Status) -> bool,
     ) -> Result<ServerConnection, Failures> {
         if self.cluster_id().is_none() {
-            let chosen = super::first_choice::ask_seeds(self).await?;
+            let chosen = crate::first_choice::ask_seeds(self).await?;
             self.cluster_id.get_or_init(|| chosen);
         }
         let mut candidates = self.candidates().into_iter();

@@ -3,9 +3,9 @@
 //! Contract: the search sends no password. Leaving cannot be undone, so any doubt keeps the proxy where it is.
 
 use super::Shared;
-use crate::command::proxy_protocol::for_proxy::Status;
 use futures::future::join_all;
 use kvorum_cluster::Address;
+use kvorum_connection::command::proxy_protocol::for_proxy::Status;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -13,7 +13,7 @@ use tracing::warn;
 /// The pause between two searches.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 /// A cluster must lack a majority for this long, so that a stall of the network does not count as its loss.
-const PATIENCE: Duration = Duration::from_secs(3);
+const LEAST_OUTAGE: Duration = Duration::from_secs(3);
 
 /// A server that has answered.
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ enum Refusal {
     NotSeed,
     #[error("it is a successor, but this server is demoted or not part of a majority")]
     Partitioned,
-    #[error("it is a successor, but the proxy's cluster had a majority within the last {PATIENCE:?}")]
+    #[error("it is a successor, but the proxy's cluster had a majority within the last {LEAST_OUTAGE:?}")]
     NotLost,
     #[error("it is a successor, but so is another cluster at the seeds; stop one of them")]
     Ambiguous,
@@ -66,7 +66,7 @@ enum Refusal {
 fn decide<'a>(situation: &Situation<'a>) -> Decision<'a> {
     let (own, others): (Vec<_>, Vec<_>) =
         situation.sightings.iter().partition(|server| server.cluster_id == situation.cluster_id);
-    let is_lost = situation.outage >= PATIENCE && !own.iter().any(|server| server.has_majority);
+    let is_lost = situation.outage >= LEAST_OUTAGE && !own.iter().any(|server| server.has_majority);
     let objection = |server: &Sighting| match server {
         _ if situation.predecessors.contains(&server.cluster_id) => Some(Refusal::Predecessor),
         Sighting { inherited_until_ms: None, .. } => Some(Refusal::Unrelated),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     fn lost(sightings: &[Sighting]) -> Situation<'_> {
-        Situation { cluster_id: "own", predecessors: &[], is_pinned: false, outage: PATIENCE, sightings }
+        Situation { cluster_id: "own", predecessors: &[], is_pinned: false, outage: LEAST_OUTAGE, sightings }
     }
 
     fn outcome<'a>(situation: &Situation<'a>) -> Result<&'a str, Vec<Refusal>> {
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn a_short_outage_or_the_setting_keeps_the_cluster() {
         let sightings = [seed("heir")];
-        let recent = Situation { outage: PATIENCE / 2, ..lost(&sightings) };
+        let recent = Situation { outage: LEAST_OUTAGE / 2, ..lost(&sightings) };
         assert_eq!(outcome(&recent), Err(vec![Refusal::NotLost]));
         let pinned = Situation { is_pinned: true, ..lost(&sightings) };
         assert_eq!(outcome(&pinned), Err(vec![Refusal::Pinned]));

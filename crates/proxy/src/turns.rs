@@ -5,7 +5,7 @@
 
 use super::Shared;
 use super::error::{Retries, UpstreamError};
-use crate::client::Client;
+use kvorum_connection::client::Client;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;

@@ -6,10 +6,10 @@
 use super::Shared;
 use super::error::{Retries, UpstreamError};
 use super::turns::Party;
-use crate::acl::Hash;
-use crate::client::Client;
-use crate::command::proxy_protocol::for_proxy::Status;
 use kvorum_config::Password;
+use kvorum_connection::acl::Hash;
+use kvorum_connection::client::Client;
+use kvorum_connection::command::proxy_protocol::for_proxy::Status;
 use std::sync::Arc;
 
 /// How many idle connections are kept for the next attempts.

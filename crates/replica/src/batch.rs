@@ -1,15 +1,17 @@
-//! The commands from one client read that travel together to one shard, and the sink for their replies.
+//! The commands from one client read that travel together to one shard.
 
-use crate::shard::batch_buffer::BatchBuffer;
-use crate::shard::blocked::Waiter;
-use crate::shard::sessions::{Closure, SinkContents};
+use crate::batch_buffer::BatchBuffer;
+use crate::closure::Closure;
+use crate::sink::ReplySink;
+use bytes::Bytes;
 use kvorum_cluster::{BASE_LEVEL, BatchTag, Footprint, RunOrder, level_of};
 use kvorum_keyspace::argv::{self, Malformed};
-use kvorum_keyspace::{ArgVec, Args, Command, Flags, NullSink, ScriptSlots, Sink, Slot, lookup};
-use kvorum_raft::{EntryContent, copying};
-use std::any::Any;
+use kvorum_keyspace::{ArgVec, Args, Command, Flags, ScriptSlots, lookup};
+use kvorum_memory::copying;
 use std::sync::Arc;
-use std::time::Duration;
+
+/// Size of the chunks in which large writes go through the log, except in tests.
+pub const CHUNK_BYTES: usize = 1 << 20;
 
 /// Reserved for the length prefix of an argument.
 const LENGTH_BYTES: usize = 3;
@@ -17,98 +19,8 @@ const LENGTH_BYTES: usize = 3;
 /// The largest key and value, together, of a SET that counts as fast.
 const FAST_SET_BYTES: usize = 4 << 10;
 
-/// A read that takes long, as the port of its client knows it.
-pub trait LongRead: Send + Sync {
-    /// Whether its client has left. Called every few microseconds.
-    fn is_abandoned(&self) -> bool;
-}
-
-/// Receives the replies of a [`Batch`], one per command and in order.
-pub trait ReplySink: Sink + Any + Send {
-    /// The shard no longer owns the slot of this command. The sink answers it with a redirect.
-    fn not_served(&mut self, slot: Slot);
-    /// The position at which the next reply starts.
-    fn mark(&self) -> usize;
-    /// Removes every reply since `mark`, because the batch has to be served in another way.
-    fn rewind(&mut self, mark: usize);
-    /// Removes the reply that begins at `mark`, or its beginning. The effects of earlier commands stay.
-    fn retract(&mut self, mark: usize) {
-        self.rewind(mark);
-    }
-    /// An empty sink for a reply of the same form, which comes later.
-    fn another(&self) -> Box<dyn ReplySink> {
-        Box::new(NullSink)
-    }
-    /// An empty sink like this one, for the reply of a command that may have to run again or may not count.
-    fn draft(&self) -> Box<dyn ReplySink>;
-    /// Takes over the reply in a [draft](ReplySink::draft), and everything else that its command has passed to it.
-    fn append_draft(&mut self, draft: Box<dyn ReplySink>);
-    /// For the draft of a trial, while its entry is applied: the messages and misses up to this change sequence follow this many effects.
-    fn resolve_places(&mut self, _sequence: u64, _effects: usize) {}
-    /// Everything that the sink holds, for the reply cache of sessions. `None` if a reply is missing.
-    fn contents(&self) -> Option<SinkContents<'_>> {
-        None
-    }
-    /// The commands have run: sends the messages that they have published. Before each, `notify` gets the number of its entry's changes that
-    /// come first.
-    fn send_messages(&mut self, _notify: &mut dyn FnMut(usize)) {}
-    /// A command gets BUSY when a script has kept the shard's writes waiting for this long.
-    fn busy_after(&self) -> Duration {
-        Duration::MAX
-    }
-    /// A read is about to wait for its turn, and to keep this thread for long. It ends when the result is dropped.
-    fn begins_long_read(&self, _command: &'static Command) -> Option<Arc<dyn LongRead>> {
-        None
-    }
-    /// The command waits for a key. Its reply comes through this channel; without the channel, it is lost.
-    fn waits(&mut self, _: Waiter) {}
-    /// Whether the sink accepts no more replies for now. A batch of reads then ends early, after at least one command,
-    /// and so do the reads behind the last write of a session's batch.
-    /// The number of replies tells the caller how many commands ran.
-    fn is_full(&self) -> bool {
-        false
-    }
-    /// Whether a part of a reply is missing, because the client's buffers may not take it.
-    fn is_cut(&self) -> bool {
-        false
-    }
-    /// Whether the client has given up. Its batch is then returned instead of waiting for a cross-slot request.
-    fn is_abandoned(&self) -> bool {
-        false
-    }
-    /// Commands that run for at least this long are reported to [`slow`](ReplySink::slow). `None` turns the reports off.
-    fn slow_after(&self) -> Option<Duration> {
-        None
-    }
-    /// Reports a slow command. `took` is its running time alone, without the log and the majority.
-    fn slow(&mut self, _command: &'static Command, _args: Args<'_>, _took: Duration) {}
-    /// Whether every command is timed separately and reported to [`record_cost`](ReplySink::record_cost).
-    fn measures_costs(&self) -> bool {
-        false
-    }
-    /// Reports the running time of the command that has written the last reply.
-    fn record_cost(&mut self, _db: u16, _command: &'static Command, _args: Args<'_>, _took: Duration) {}
-}
-
-/// Discards replies.
-impl ReplySink for NullSink {
-    fn not_served(&mut self, _: Slot) {}
-
-    fn mark(&self) -> usize {
-        0
-    }
-
-    fn rewind(&mut self, _: usize) {}
-
-    fn draft(&self) -> Box<dyn ReplySink> {
-        Box::new(NullSink)
-    }
-
-    fn append_draft(&mut self, _: Box<dyn ReplySink>) {}
-}
-
 /// Commands of one connection for one shard, in order. Only the last command can be a write so large that it goes
-/// through the log in chunks (see [`NodeConfig::chunk_bytes`](crate::NodeConfig::chunk_bytes)).
+/// through the log in chunks (see [`CHUNK_BYTES`]).
 ///
 /// The arguments of all commands are packed in one buffer, in the format of the log.
 #[derive(Default, Debug)]
@@ -149,19 +61,25 @@ struct Item {
 
 /// One command of a [`Batch`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BatchItem<'a> {
-    pub(crate) command: &'static Command,
-    pub(crate) db: u16,
+pub struct BatchItem<'a> {
+    /// Its row in the command table.
+    pub command: &'static Command,
+    /// The database that it runs in.
+    pub db: u16,
     /// The command and its arguments in the format of the log.
-    pub(crate) packed: &'a [u8],
+    pub packed: &'a [u8],
     /// The disk has no room for the command: its reply is an error.
-    pub(crate) refused: bool,
+    pub refused: bool,
     /// See [`Command::runs_lua`].
-    pub(crate) runs_lua: bool,
+    pub runs_lua: bool,
 }
 
 impl<'a> BatchItem<'a> {
-    pub(crate) fn argv(&self) -> Result<ArgVec<'a>, Malformed> {
+    /// The arguments, the name included.
+    ///
+    /// # Errors
+    /// When they are not packed properly.
+    pub fn argv(&self) -> Result<ArgVec<'a>, Malformed> {
         argv::unpack(&mut { self.packed })
     }
 }
@@ -206,12 +124,12 @@ impl Batch {
     }
 
     /// Whether the batch may be answered without an entry in the log, if none of its keys exists.
-    pub(crate) fn may_be_idle(&self) -> bool {
+    pub fn may_be_idle(&self) -> bool {
         self.is_next && self.needing_keys == self.items.len()
     }
 
     /// Whether the batch may be answered without an entry in the log, if none of its scripts writes.
-    pub(crate) fn may_only_read(&self) -> bool {
+    pub fn may_only_read(&self) -> bool {
         self.is_next && self.runs_lua && self.attempts == self.writes
     }
 
@@ -226,25 +144,27 @@ impl Batch {
     }
 
     /// Sets whether the commands that run Lua stand in the log as their effects, the reads among them, too.
-    pub(crate) fn set_tried(&mut self, is_tried: bool) {
+    pub fn set_tried(&mut self, is_tried: bool) {
         self.is_tried = is_tried;
     }
 
-    pub(crate) fn is_tried(&self) -> bool {
+    /// Whether its scripts have been tried as reads.
+    pub fn is_tried(&self) -> bool {
         self.is_tried
     }
 
     /// Whether a command may wait for a key.
-    pub(crate) fn may_wait(&self) -> bool {
+    pub fn may_wait(&self) -> bool {
         self.items.iter().any(|item| item.command.flags.has(Flags::BLOCKING))
     }
 
     /// Whether the batch is a SCRIPT KILL or FUNCTION KILL, which must not wait for the log.
-    pub(crate) fn kills_scripts(&self) -> bool {
+    pub fn kills_scripts(&self) -> bool {
         matches!(&self.items[..], [only] if only.command.kills_scripts())
     }
 
-    pub(crate) fn touches(&self) -> bool {
+    /// Whether its commands count as uses of their keys.
+    pub fn touches(&self) -> bool {
         !self.untouching
     }
 
@@ -285,7 +205,7 @@ impl Batch {
     }
 
     /// Keeps the first `len` commands of a batch that is not in the log.
-    pub(crate) fn shorten(&mut self, len: usize) {
+    pub fn shorten(&mut self, len: usize) {
         if len < self.len() {
             assert!(self.run.is_none(), "a decided part would not run whole");
             let Batch { untouching, is_next, is_tried, refuses_growth, user, .. } = *self;
@@ -303,7 +223,7 @@ impl Batch {
     }
 
     /// Makes each write that sets an absolute TTL count as one that runs Lua, so that it goes through a trial.
-    pub(crate) fn try_absolute_expiries(&mut self) {
+    pub fn try_absolute_expiries(&mut self) {
         for n in 0..self.len() {
             let item = self.item(n);
             if item.command.is_write()
@@ -315,22 +235,24 @@ impl Batch {
         }
     }
 
-    pub(crate) fn set_session(&mut self, tag: BatchTag, user: u32, closure: Arc<Closure>) {
+    /// Makes it a batch of a link session, which runs at most once.
+    pub fn set_session(&mut self, tag: BatchTag, user: u32, closure: Arc<Closure>) {
         self.session = Some((tag, closure));
         self.user = user;
     }
 
-    pub(crate) fn user(&self) -> u32 {
+    /// The number that [`set_session`](Self::set_session) gave for its user.
+    pub fn user(&self) -> u32 {
         self.user
     }
 
     /// Its place in a session, if it has one.
-    pub(crate) fn tag(&self) -> Option<BatchTag> {
+    pub fn tag(&self) -> Option<BatchTag> {
         self.session.as_ref().map(|(tag, _)| *tag)
     }
 
     /// Whether the batch belongs to a session that is closed.
-    pub(crate) fn is_fenced(&self) -> bool {
+    pub fn is_fenced(&self) -> bool {
         #[cfg(feature = "bugs")]
         if kvorum_bugs::has(kvorum_bugs::Bug::ClosedSessionRuns) && self.writes > 0 {
             return false;
@@ -339,22 +261,23 @@ impl Batch {
     }
 
     /// Makes it the `Run` of a prepared part.
-    pub(crate) fn set_run(&mut self, order: RunOrder) {
+    pub fn set_run(&mut self, order: RunOrder) {
         self.run = Some(Box::new(order));
     }
 
+    /// Its place in a run of writes that span shards.
     #[inline]
-    pub(crate) fn run(&self) -> Option<RunOrder> {
+    pub fn run(&self) -> Option<RunOrder> {
         self.run.as_deref().copied()
     }
 
     /// What its commands use when they run with this sink.
-    pub(crate) fn footprint(&self, out: &dyn ReplySink) -> Footprint {
+    pub fn footprint(&self, out: &dyn ReplySink) -> Footprint {
         Footprint::of(self.commands(), !out.crosses_slots() || out.script_slots() == ScriptSlots::Any)
     }
 
     /// A batch with only command `n`.
-    pub(crate) fn single(&self, n: usize) -> Batch {
+    pub fn single(&self, n: usize) -> Batch {
         let item = self.item(n);
         let mut single = Batch { untouching: self.untouching, ..Batch::new() };
         single.push_packed(item.command, item.db, item.packed);
@@ -370,22 +293,23 @@ impl Batch {
     }
 
     /// All commands in the format of the log, one after the other.
-    pub(crate) fn packed(&self) -> &[u8] {
+    pub fn packed(&self) -> &[u8] {
         &self.packed
     }
 
     /// Whether the batch is one large write whose buffer can be [shared](Self::share_as_entry) with the log.
-    pub(crate) fn can_become_entry(&self) -> bool {
+    pub fn can_become_entry(&self) -> bool {
         self.packed.can_become_entry() && self.len() == 1 && self.logs(0)
     }
 
     /// Returns an entry that consists of `prefix` and the command. The batch keeps its content.
-    pub(crate) fn share_as_entry(&mut self, prefix: &[u8]) -> EntryContent {
-        self.packed.share_as_entry(prefix)
+    /// `wrap` gets a buffer and the start of the entry in it, and returns the entry and its bytes.
+    pub fn share_as_entry<E>(&mut self, prefix: &[u8], wrap: impl FnOnce(Vec<u8>, usize) -> (E, Bytes)) -> E {
+        self.packed.share_as_entry(prefix, wrap)
     }
 
     /// Rebuilds a batch from [`Batch::packed`]. All its commands are for one database.
-    pub(crate) fn unpack(packed: &[u8], db: u16) -> Result<Batch, Malformed> {
+    pub fn unpack(packed: &[u8], db: u16) -> Result<Batch, Malformed> {
         let mut batch = Batch::new();
         let mut rest = packed;
         while !rest.is_empty() {
@@ -401,7 +325,7 @@ impl Batch {
 
     /// Whether a command goes through the log.
     #[inline]
-    pub(crate) fn logs(&self, n: usize) -> bool {
+    pub fn logs(&self, n: usize) -> bool {
         let Item { command, runs_lua, .. } = self.items[n];
         (command.is_write() || self.is_tried && runs_lua) && !self.refuses(command)
     }
@@ -423,12 +347,12 @@ impl Batch {
     }
 
     /// Sets whether the writes that may grow the data are refused. The other commands run in any case.
-    pub(crate) fn refuse_growth(&mut self, refuse: bool) {
+    pub fn refuse_growth(&mut self, refuse: bool) {
         self.refuses_growth = refuse;
     }
 
     /// Whether any command has to go through the log.
-    pub(crate) fn is_logged(&self) -> bool {
+    pub fn is_logged(&self) -> bool {
         self.run.is_some() || self.writes > if self.refuses_growth { self.growing } else { 0 }
     }
 
@@ -439,39 +363,42 @@ impl Batch {
     }
 
     /// The lowest feature level of an entry that can hold the writes of the batch.
-    pub(crate) fn level(&self) -> u16 {
+    pub fn level(&self) -> u16 {
         self.level.max(BASE_LEVEL)
     }
 
     /// Whether the last command may grow the data.
-    pub(crate) fn ends_in_growth(&self) -> bool {
+    pub fn ends_in_growth(&self) -> bool {
         self.items.last().is_some_and(|item| may_grow(item.command))
     }
 
     /// The last command, if it is a write of more than `chunk_bytes`.
-    pub(crate) fn large(&self, chunk_bytes: usize) -> Option<BatchItem<'_>> {
+    pub fn large(&self, chunk_bytes: usize) -> Option<BatchItem<'_>> {
         let last = self.item(self.len().checked_sub(1)?);
         (last.command.is_write() && last.packed.len() > chunk_bytes).then_some(last)
     }
 
-    pub(crate) fn command(&self, n: usize) -> &'static Command {
+    /// The row of the command at this position.
+    pub fn command(&self, n: usize) -> &'static Command {
         self.items[n].command
     }
 
     /// Whether a command is too short to be worth timing on its own.
-    pub(crate) fn is_fast(&self, n: usize) -> bool {
+    pub fn is_fast(&self, n: usize) -> bool {
         self.items[n].is_fast
     }
 
+    /// The command at this position.
     #[inline]
-    pub(crate) fn item(&self, n: usize) -> BatchItem<'_> {
+    pub fn item(&self, n: usize) -> BatchItem<'_> {
         let start = if n == 0 { 0 } else { self.items[n - 1].end };
         let Item { command, db, runs_lua, end, .. } = self.items[n];
         let refused = self.refuses(command);
         BatchItem { command, db, packed: &self.packed[start..end], refused, runs_lua }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = BatchItem<'_>> {
+    /// Its commands, in order.
+    pub fn iter(&self) -> impl Iterator<Item = BatchItem<'_>> {
         (0..self.len()).map(|n| self.item(n))
     }
 

@@ -1,7 +1,6 @@
 //! The packed commands of a batch. A large buffer starts with headroom, so that it can become a log entry in place.
 
 use bytes::Bytes;
-use kvorum_raft::EntryContent;
 use std::ops::Deref;
 
 /// Smaller buffers are cheap to copy, and get no headroom.
@@ -60,21 +59,25 @@ impl BatchBuffer {
     }
 
     /// Returns `prefix` followed by the commands, which are copied only if the prefix exceeds the headroom.
-    pub(super) fn share_as_entry(&mut self, prefix: &[u8]) -> EntryContent {
-        let entry = match std::mem::take(self) {
+    pub(super) fn share_as_entry<E>(
+        &mut self,
+        prefix: &[u8],
+        wrap: impl FnOnce(Vec<u8>, usize) -> (E, Bytes),
+    ) -> E {
+        let (entry, content) = match std::mem::take(self) {
             BatchBuffer::Owned { mut bytes, headroom } if prefix.len() <= headroom => {
                 let start = headroom - prefix.len();
                 bytes[start..headroom].copy_from_slice(prefix);
-                EntryContent::from(bytes).skip(start)
+                wrap(bytes, start)
             }
             commands => {
                 let mut bytes = Vec::with_capacity(prefix.len() + commands.len() + TAILROOM_BYTES);
                 bytes.extend_from_slice(prefix);
                 bytes.extend_from_slice(&commands);
-                EntryContent::from(bytes)
+                wrap(bytes, 0)
             }
         };
-        *self = BatchBuffer::Shared(entry.content().slice(prefix.len()..));
+        *self = BatchBuffer::Shared(content.slice(prefix.len()..));
         entry
     }
 }
@@ -115,7 +118,10 @@ mod tests {
             let prefix = vec![1; prefix_bytes];
             let mut buffer = buffer(100, &commands);
             let address = buffer.as_ptr();
-            let entry = buffer.share_as_entry(&prefix).content();
+            let entry = buffer.share_as_entry(&prefix, |bytes, start| {
+                let content = Bytes::from(bytes).slice(start..);
+                (content.clone(), content)
+            });
             assert_eq!(entry[prefix_bytes..].as_ptr() == address, prefix_bytes <= HEADROOM_BYTES);
             assert_eq!(*buffer, commands);
 

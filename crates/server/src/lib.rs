@@ -8,6 +8,6 @@ mod serve;
 mod version;
 
 pub use forming::NO_CLUSTER_ADVICE;
-pub use node::node_config;
+pub use node::{DATA_DIRECTORY, node_config};
 pub use serve::serve;
 pub use version::VERSION;

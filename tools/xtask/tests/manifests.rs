@@ -27,9 +27,22 @@ fn the_first_command_optimises_the_request_path() {
     assert_eq!(table(MANIFEST, "[profile.quick]"), [("inherits", "\"release\"")].into());
     let overrides = table(MANIFEST, "[profile.quick.package]");
     assert!(!overrides.is_empty(), "the overrides were not found");
-    for name in
-        ["resp", "frontend", "endpoint", "node", "raft", "cluster", "keyspace", "script", "json", "tls"]
-    {
+    for name in [
+        "resp",
+        "connection",
+        "frontend",
+        "proxy",
+        "replica",
+        "memory",
+        "endpoint",
+        "node",
+        "raft",
+        "cluster",
+        "keyspace",
+        "script",
+        "json",
+        "tls",
+    ] {
         assert_ne!(overrides.get(format!("kvorum-{name}.opt-level").as_str()), Some(&"0"), "{name}");
     }
 }

@@ -6,7 +6,7 @@ use crate::archive::{History, SegmentBuilder};
 use crate::store::Store;
 use anyhow::{Context, Result};
 use kvorum_keyspace::ClockOffset;
-use kvorum_node::{MemoryPool, MemoryUse, Reservation};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use kvorum_raft::wal::Position;
 use kvorum_raft::{AppliedLog, LogReadError};
 use std::time::Instant;

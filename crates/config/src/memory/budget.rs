@@ -4,7 +4,7 @@
 //! what the rest is for.
 
 use crate::limits::MemoryLimit;
-use kvorum_node::{PoolLimits, SnapshotConfig, WalConfig};
+use kvorum_memory::PoolLimits;
 
 /// Bytes in a mebibyte.
 pub const MIB: u64 = 1 << 20;
@@ -84,30 +84,6 @@ impl MemoryBudget {
     /// The part of the shared limit that does not depend on fragmentation.
     pub fn guaranteed_shared(self) -> u64 {
         (self.memory / 16).max((self.fatal / 16).min(32 * MIB))
-    }
-
-    /// Keeps the log's index near 1/64 of the memory, however small the entries are.
-    pub(crate) fn snapshots(self) -> SnapshotConfig {
-        let usual = SnapshotConfig::default();
-        let log_entries = self.memory / 1536;
-        SnapshotConfig {
-            log_entries,
-            shrink_bytes: self.memory / 128,
-            keep_entries: usual.keep_entries.min(log_entries / 48),
-            ..usual
-        }
-    }
-
-    /// The buffers of the log. For a follower that is behind, a leader keeps eight times the tail in memory.
-    pub(crate) fn wal(self) -> WalConfig {
-        let usual = WalConfig::default();
-        let part = |part: u64, most: usize| (self.memory / part).clamp(MIB, most as u64) as usize;
-        WalConfig {
-            tail_bytes: part(192, usual.tail_bytes),
-            queue_bytes: part(32, usual.queue_bytes),
-            batch_bytes: part(256, usual.batch_bytes),
-            ..usual
-        }
     }
 }
 

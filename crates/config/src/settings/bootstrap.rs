@@ -3,8 +3,7 @@
 use super::Config;
 use crate::values::Bootstrap;
 use crate::values::spelling::items;
-use kvorum_cluster::{Address, Durability, Mode, is_host};
-use kvorum_node::CreateCluster;
+use kvorum_cluster::{Address, Durability, is_host};
 
 /// Most seeds. A server asks all of them at once.
 const MOST_SEEDS: usize = 100;
@@ -19,15 +18,6 @@ impl Config {
     /// A seed without a port has the peer port of this server.
     fn seed(&self, text: &str) -> Option<Address> {
         text.parse().ok().or_else(|| is_host(text).then(|| Address::new(text, self.peer_port())))
-    }
-
-    /// The cluster that `bootstrap` or `standalone` creates of these servers.
-    pub fn new_cluster(&self, servers: Vec<String>) -> CreateCluster {
-        let mode = if self.bootstrap == Bootstrap::Cluster { Mode::Cluster } else { Mode::Standalone };
-        let [shards, replicas] =
-            [self.bootstrap_shards, self.bootstrap_replicas].map(|set| (set > 0).then_some(set));
-        let cluster = CreateCluster::new(servers, mode, self.bootstrap_durability.0, shards, replicas);
-        CreateCluster { is_automatic: true, ..cluster }
     }
 
     /// Returns the name of the setting that cannot work, with the reason.

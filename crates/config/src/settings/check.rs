@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 impl Config {
     /// The zone, or else the node's name. Long names differ in their first label, which a zone can hold.
-    pub(super) fn zone(&self) -> Option<String> {
+    pub fn zone(&self) -> Option<String> {
         let name = [&self.zone, &self.node_name].into_iter().find(|name| !name.is_empty())?;
         Some(name.chars().take(63).collect())
     }

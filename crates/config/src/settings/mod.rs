@@ -28,7 +28,6 @@ use crate::values::{
     PeerAddresses, Percentiles, ReadMode, SentinelPort, ServerMemory, SlotMetrics, TlsMode, Value,
 };
 use kvorum_cluster::{Address, Durability, NOTIFY_EVENTS, Topology};
-use kvorum_node::{Build, LEADER_CALM, NodeConfig, SnapshotConfig, Timing, WalConfig};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -604,55 +603,6 @@ impl Config {
         match self.tls_peer_cert_file.is_empty() {
             true => SocketAddr::new(reachable(self.peer().ip()), self.peer_port()).to_string(),
             false => Address::new(self.peer_host(), self.peer_port()).to_string(),
-        }
-    }
-
-    /// The configuration of the node, the part of the server that stores and replicates data.
-    pub fn node(&self, build: Build) -> NodeConfig {
-        let budget = self.server_memory.budget();
-        NodeConfig {
-            bind: self.peer().ip().to_string(),
-            has_own_bind: self.has_own_peer_bind,
-            standalone: self.standalone,
-            restores: !self.restore_from.is_empty(),
-            timing: Timing {
-                heartbeat_ms: self.heartbeat_ms,
-                election_min_ms: self.election_timeout_min_ms,
-                election_max_ms: self.election_timeout_max_ms,
-                ..Timing::default()
-            },
-            read_mode: self.read_mode.resolve(),
-            write_timeout: Duration::from_millis(self.write_timeout_ms),
-            follower_reads: match self.follower_reads {
-                FollowerReads::Fresh => kvorum_node::FollowerReads::Fresh,
-                FollowerReads::Linearizable => kvorum_node::FollowerReads::Linearizable,
-                FollowerReads::Local => kvorum_node::FollowerReads::Local,
-            },
-            stale_bound: Duration::from_millis(self.stale_read_limit_ms),
-            server_replace_after: Duration::from_secs(self.server_replace_after),
-            leader_balance: self.leader_balance.0.unwrap_or(true).then_some(LEADER_CALM),
-            balances_standalone: self.leader_balance.0 == Some(true),
-            threads: match self.threads {
-                0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1),
-                threads => threads.into(),
-            },
-            build,
-            data_memory: budget.data,
-            pool_limits: budget.pool(0),
-            announced_port: self.announced_port(),
-            peer_host: self.peer_host().to_owned(),
-            master_name: self.sentinel_master_name.clone(),
-            zone: self.zone(),
-            seeds: self.seeds(),
-            snapshots: SnapshotConfig {
-                log_bytes: self.snapshot_log_bytes.0,
-                bytes_per_second: self.snapshot_bytes_per_second.0,
-                archive_bytes: if self.backup_log { self.backup_log_backlog_bytes.0 } else { 0 },
-                ..budget.snapshots()
-            },
-            wal: WalConfig { reserve_bytes: self.disk_reserve_bytes.0, ..budget.wal() },
-            peer_addresses: self.peer_addresses.announced_to_used(),
-            ..NodeConfig::new(self.dir.clone(), &self.announce_host, self.base_port)
         }
     }
 }

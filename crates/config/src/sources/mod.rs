@@ -19,6 +19,7 @@ mod toml;
 pub use environment::unknown_variable;
 
 pub use flags::Source;
+pub use protection::DataDirectory;
 
 use self::directives::{DEFAULT_PORT, Translation};
 use self::files::Format;
@@ -67,14 +68,19 @@ impl Config {
     ///
     /// # Errors
     /// When a source cannot be read, or a value is not valid.
-    pub fn load(file: Option<&Path>, env: Env<'_>, flags: Source) -> Result<Config, ConfigError> {
-        let (mut config, redis_data) = Config::read_sources(file, env, flags)?;
+    pub fn load(
+        file: Option<&Path>,
+        env: Env<'_>,
+        flags: Source,
+        data: DataDirectory,
+    ) -> Result<Config, ConfigError> {
+        let (mut config, redis_data) = Config::read_sources(file, env, flags, data)?;
         if config.dir.as_os_str().is_empty() {
             return Err(ConfigError("dir: a data directory is required without a TOML file".to_owned()));
         }
         config.check_bootstrap().map_err(|(name, why)| ConfigError(format!("{name}: {why}")))?;
         config.read_password()?;
-        protection::check_published(&config, env)?;
+        protection::check_published(&config, env, data)?;
         let is_first_start = !config.dir.join(paths::IDENTITY).exists();
         if let Some(path) = redis_data.iter().find(|path| is_first_start && path.exists()) {
             return Err(ConfigError(format!(
@@ -91,8 +97,13 @@ impl Config {
     ///
     /// # Errors
     /// When a source cannot be read, or a value is not valid.
-    pub fn read(file: Option<&Path>, env: Env<'_>, flags: Source) -> Result<Config, ConfigError> {
-        Ok(Config::read_sources(file, env, flags)?.0)
+    pub fn read(
+        file: Option<&Path>,
+        env: Env<'_>,
+        flags: Source,
+        data: DataDirectory,
+    ) -> Result<Config, ConfigError> {
+        Ok(Config::read_sources(file, env, flags, data)?.0)
     }
 
     /// Also returns the paths at which a Redis with these sources would have its data.
@@ -100,6 +111,7 @@ impl Config {
         file: Option<&Path>,
         env: Env<'_>,
         flags: Source,
+        data: DataDirectory,
     ) -> Result<(Config, Vec<PathBuf>), ConfigError> {
         let (format, of_file) = file.map(files::read).transpose()?.unzip();
         let all = [of_file.unwrap_or_default(), environment::read(env), flags.0].concat();
@@ -167,7 +179,8 @@ impl Config {
         config.http_port.0.get_or_insert(config.base_port + HTTP_PORT_OFFSET);
         config.http_bind.0.get_or_insert(config.bind);
         config.has_own_peer_bind = config.peer_bind.0.is_some();
-        config.peer_bind.0 = config.peer_bind.0.or_else(|| Some(protection::default_peer_bind(&config)));
+        config.peer_bind.0 =
+            config.peer_bind.0.or_else(|| Some(protection::default_peer_bind(&config, data)));
         Ok((config, redis_data))
     }
 }

@@ -5,6 +5,8 @@ use crate::settings::ROWS;
 use crate::values::{PeerAddresses, TlsMode};
 use clap::{Args as _, FromArgMatches as _};
 
+const EMPTY: DataDirectory = DataDirectory { has_unguarded_cluster: |_| false, has_users: |_| false };
+
 fn no_env(_: &str) -> Option<String> {
     None
 }
@@ -13,7 +15,7 @@ fn in_file(text: &str) -> Result<Config, String> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("kvorum.toml");
     std::fs::write(&path, text).unwrap();
-    Config::load(Some(&path), &no_env, Source::default())
+    Config::load(Some(&path), &no_env, Source::default(), EMPTY)
         .map_err(|e| e.to_string().replace(&dir.path().display().to_string(), "DIR"))
 }
 
@@ -25,7 +27,7 @@ fn an_empty_variable_turns_no_protection_off() {
     let names = ["REQUIREPASS", "TLS", "CLUSTER_SECRET_FILE", "ACLFILE"].map(|name| format!("KVORUM_{name}"));
     let empty = |name: &str| names.iter().any(|other| other == name).then(String::new);
     let load = |env: &dyn Fn(&str) -> Option<String>| {
-        Config::load(Some(file.path()), env, Source::default()).unwrap()
+        Config::load(Some(file.path()), env, Source::default(), EMPTY).unwrap()
     };
     assert_eq!(load(&empty), load(&no_env));
 }
@@ -48,7 +50,7 @@ fn time_series_settings_are_read_from_both_formats() {
     for (name, text) in [("kvorum.toml", toml), ("redis.conf", conf)] {
         let path = dir.path().join(name);
         std::fs::write(&path, text).unwrap();
-        let config = Config::load(Some(&path), &no_env, Source::default()).unwrap();
+        let config = Config::load(Some(&path), &no_env, Source::default(), EMPTY).unwrap();
         assert_eq!(
             Vec::from_iter(config.cluster.flags()),
             [
@@ -149,7 +151,7 @@ fn flags_win_over_the_environment_and_that_over_the_file() {
         _ => None,
     };
     let flags = Source::default().with("base-port", Some(3000));
-    let config = Config::load(Some(&path), &env, flags).unwrap();
+    let config = Config::load(Some(&path), &env, flags, EMPTY).unwrap();
     assert_eq!((config.base_port, config.maxclients, config.timeout), (3000, 8, 3));
 }
 
@@ -158,7 +160,7 @@ fn paths_in_the_file_are_relative_to_its_folder() {
     assert!(in_file("").unwrap().dir.is_absolute());
     assert!(in_file("dir = \"data\"").unwrap().dir.ends_with("data"));
     assert_eq!(in_file("dir = \"/srv/kvorum\"").unwrap().dir, Path::new("/srv/kvorum"));
-    let none = Config::load(None, &no_env, Source::default()).unwrap_err();
+    let none = Config::load(None, &no_env, Source::default(), EMPTY).unwrap_err();
     assert_eq!(none.to_string(), "dir: a data directory is required without a TOML file");
 }
 
@@ -214,17 +216,17 @@ fn text_that_is_no_toml_names_the_line() {
 #[test]
 fn a_bad_environment_variable_is_named() {
     let env = |name: &str| (name == "KVORUM_READ_MODE").then(|| "fast".to_owned());
-    let error = Config::load(None, &env, Source::default()).unwrap_err();
+    let error = Config::load(None, &env, Source::default(), EMPTY).unwrap_err();
     assert_eq!(error.to_string(), "KVORUM_READ_MODE=\"fast\": expected `auto` or `lease` or `quorum`");
     let env = |name: &str| (name == "KVORUM_BASE_PORT").then(|| "x".to_owned());
-    let error = Config::load(None, &env, Source::default()).unwrap_err();
+    let error = Config::load(None, &env, Source::default(), EMPTY).unwrap_err();
     assert_eq!(error.to_string(), "KVORUM_BASE_PORT=\"x\": expected an integer without periods or commas");
 }
 
 #[test]
 fn a_removed_variable_is_an_error() {
     let env = |name: &str| (name == "KVORUM_RAFT_THREADS").then(|| "2".to_owned());
-    let error = Config::load(None, &env, Source::default()).unwrap_err().to_string();
+    let error = Config::load(None, &env, Source::default(), EMPTY).unwrap_err().to_string();
     assert!(error.contains("KVORUM_RAFT_THREADS") && error.contains("remove it"), "{error}");
 }
 
@@ -295,7 +297,8 @@ fn load(files: &[(&str, &str)], variables: &[(&str, &str)], flags: &str) -> Resu
         |name: &str| variables.iter().find(|(other, _)| *other == name).map(|(_, value)| (*value).to_owned());
     let file = files.first().map(|(name, _)| dir.path().join(name));
     let anonymous = |text: &str| text.replace(&dir.path().display().to_string(), "DIR");
-    let config = Config::read(file.as_deref(), &env, flags).map_err(|error| anonymous(&error.to_string()))?;
+    let config =
+        Config::read(file.as_deref(), &env, flags, EMPTY).map_err(|error| anonymous(&error.to_string()))?;
     Ok(Config { dir: anonymous(&config.dir.display().to_string()).into(), ..config })
 }
 
@@ -604,13 +607,6 @@ fn availability_zone_is_the_default_for_zone() {
 }
 
 #[test]
-fn only_an_explicit_setting_trusts_a_lease() {
-    use crate::values::ReadMode::{Lease, Quorum};
-    let modes = [Config::default().read_mode, Lease, Quorum];
-    assert_eq!(modes.map(|mode| mode.resolve().name()), ["quorum", "lease", "quorum"]);
-}
-
-#[test]
 fn stale_reads_are_served_only_where_they_were_chosen() {
     use crate::values::FollowerReads::{Fresh, Linearizable};
     for (text, mode) in [
@@ -636,7 +632,7 @@ fn a_first_start_beside_the_data_of_redis_fails() {
         std::fs::write(dir.path().join(name), "").unwrap();
         let file = dir.path().join("redis.conf");
         std::fs::write(&file, format!("dir {}\n{line}", dir.path().display())).unwrap();
-        let load = || Config::load(Some(&file), &no_env, Source::default());
+        let load = || Config::load(Some(&file), &no_env, Source::default(), EMPTY);
         let error = load().unwrap_err().to_string();
         assert!(error.contains("kvorum import --from") && error.contains(name), "{error}");
         std::fs::write(dir.path().join(paths::IDENTITY), "").unwrap();
@@ -663,7 +659,7 @@ fn protected_mode_is_off_only_in_the_image_or_behind_client_certificates() {
             "KVORUM_PUBLISH" => Some(publish.to_owned()),
             _ => None,
         };
-        let config = Config::load(Some(file.path()), &env, Source::default());
+        let config = Config::load(Some(file.path()), &env, Source::default(), EMPTY);
         assert_eq!(config.ok().map(|config| config.protected_mode), outcome, "{text} {launcher} {publish}");
     }
 }

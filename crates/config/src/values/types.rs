@@ -201,7 +201,7 @@ impl PeerAddresses {
     }
 
     /// Maps each announced address to the address to use, both as `host:port`.
-    pub(crate) fn announced_to_used(&self) -> BTreeMap<String, String> {
+    pub fn announced_to_used(&self) -> BTreeMap<String, String> {
         self.0.iter().map(|(announced, used)| (announced.to_string(), used.to_string())).collect()
     }
 }
@@ -304,16 +304,6 @@ pub enum LogFormat {
     Human,
     /// One JSON object per line.
     Json,
-}
-
-impl ReadMode {
-    /// No server can tell whether its hypervisor may stop its clocks, which would extend a lease.
-    pub(crate) fn resolve(self) -> kvorum_node::ReadMode {
-        match self {
-            ReadMode::Auto | ReadMode::Quorum => kvorum_node::ReadMode::Quorum,
-            ReadMode::Lease => kvorum_node::ReadMode::Lease,
-        }
-    }
 }
 
 impl FromStr for ReadMode {

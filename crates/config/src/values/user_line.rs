@@ -1,4 +1,4 @@
-//! A `user` line of a redis.conf or an ACL file. The frontend interprets its rules.
+//! A `user` line of a redis.conf or an ACL file. `kvorum-connection` interprets its rules.
 
 use std::fmt;
 

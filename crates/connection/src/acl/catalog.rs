@@ -15,14 +15,14 @@ pub(super) struct Entry {
 }
 
 /// All commands and subcommands, with their ACL categories.
-pub(crate) struct Catalog {
+pub struct Catalog {
     data_table: &'static Table,
     /// Sorted by the address of the row.
     entries: Vec<Entry>,
 }
 
 impl Catalog {
-    pub(crate) fn new(data_table: &'static Table, sentinel_table: &Table) -> Catalog {
+    pub fn new(data_table: &'static Table, sentinel_table: &Table) -> Catalog {
         let bits = |command: &Command| {
             command.acl_categories().filter_map(|name| category(name.as_bytes())).sum::<u32>()
         };
@@ -48,13 +48,13 @@ impl Catalog {
     }
 
     /// The command or subcommand with this full name, in upper or lower case.
-    pub(crate) fn find(&self, name: &[u8]) -> Option<&'static Command> {
+    pub fn find(&self, name: &[u8]) -> Option<&'static Command> {
         let mut commands = self.entries.iter().map(|entry| entry.command);
         commands.find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
     }
 
     /// The top-level command of a data port with this name.
-    pub(crate) fn lookup(&self, name: &[u8]) -> Option<&'static Command> {
+    pub fn lookup(&self, name: &[u8]) -> Option<&'static Command> {
         self.data_table.lookup(name)
     }
 }
@@ -86,7 +86,7 @@ pub(super) fn category(name: &[u8]) -> Option<u32> {
 /// The row that a request names. Rights belong to it, also when the request runs as another command, such as
 /// SORT as SORT_RO.
 #[inline]
-pub(crate) fn named(top: &'static Command, args: Args<'_>) -> &'static Command {
+pub fn named(top: &'static Command, args: Args<'_>) -> &'static Command {
     args.get(1)
         .filter(|_| !top.shown_subcommands().is_empty())
         .and_then(|name| top.subcommand(name))

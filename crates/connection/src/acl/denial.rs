@@ -15,7 +15,7 @@ const NAME_BYTES: usize = 1024;
 
 /// The kinds of denials, in the order of [`Reason::WORDS`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Reason {
+pub enum Reason {
     Auth,
     Command,
     Key,
@@ -23,10 +23,10 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
-    pub(crate) const WORDS: [&str; 4] = ["auth", "command", "key", "channel"];
+    pub const WORDS: [&str; 4] = ["auth", "command", "key", "channel"];
 
     /// Says that a user may not use this command, key or channel.
-    pub(crate) fn describe(self, user: &[u8], object: &[u8]) -> Vec<u8> {
+    pub fn describe(self, user: &[u8], object: &[u8]) -> Vec<u8> {
         let verb: &[u8] = if self == Reason::Command { b"run" } else { b"access" };
         let noun = Reason::WORDS[self as usize].as_bytes();
         [b"User ", user, b" has no permissions to ", verb, b" the '", object, b"' ", noun].concat()
@@ -35,7 +35,7 @@ impl Reason {
 
 /// Where a command was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Context {
+pub enum Context {
     Request,
     /// After MULTI.
     Queue,
@@ -46,7 +46,7 @@ pub(crate) enum Context {
 
 /// A denial for the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Denied {
+pub struct Denied {
     reason: Reason,
     context: &'static str,
     object: Vec<u8>,
@@ -54,7 +54,7 @@ pub(crate) struct Denied {
 }
 
 impl Denied {
-    pub(crate) fn new(reason: Reason, context: Context, object: &[u8], user: &[u8]) -> Denied {
+    pub fn new(reason: Reason, context: Context, object: &[u8], user: &[u8]) -> Denied {
         let context = match context {
             Context::Request => "toplevel",
             Context::Queue | Context::Exec => "multi",
@@ -67,7 +67,7 @@ impl Denied {
 
 impl Denial {
     /// Redis's error.
-    pub(crate) fn error(self, command: &Command, context: Context, user: &[u8]) -> Error {
+    pub fn error(self, command: &Command, context: Context, user: &[u8]) -> Error {
         let explain = |prefix: &[u8]| {
             let reason = match self {
                 Denial::Command => Reason::Command.describe(user, command.name.as_bytes()),
@@ -98,7 +98,7 @@ impl Denial {
     }
 
     /// Its kind and the name of the command, key or channel. `None` for an option of SORT, which is an error of that command.
-    pub(crate) fn object<'a>(self, command: &Command, args: Args<'a>) -> Option<(Reason, &'a [u8])> {
+    pub fn object<'a>(self, command: &Command, args: Args<'a>) -> Option<(Reason, &'a [u8])> {
         match self {
             Denial::Command => Some((Reason::Command, command.name.as_bytes())),
             Denial::Key(index) => Some((Reason::Key, args[index])),
@@ -110,7 +110,7 @@ impl Denial {
 
 /// ACL LOG, and the numbers of denials since the start.
 #[derive(Debug, Default)]
-pub(crate) struct DenialLog {
+pub struct DenialLog {
     /// The newest first, and the number of entries so far.
     entries: Mutex<(VecDeque<Entry>, u64)>,
     counts: [AtomicU64; 4],
@@ -129,7 +129,7 @@ struct Entry {
 
 impl DenialLog {
     /// Returns the reason.
-    pub(crate) fn record(&self, denied: Denied, client: String, most: u64) -> Reason {
+    pub fn record(&self, denied: Denied, client: String, most: u64) -> Reason {
         let (now_ms, reason) = (wall_time().as_millis() as u64, denied.reason);
         self.counts[reason as usize].fetch_add(1, Ordering::Relaxed);
         let (entries, made) = &mut *self.entries.lock();
@@ -152,16 +152,16 @@ impl DenialLog {
     }
 
     /// The numbers by [`Reason`].
-    pub(crate) fn counts(&self) -> [u64; 4] {
+    pub fn counts(&self) -> [u64; 4] {
         self.counts.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         self.entries.lock().0.clear();
     }
 
     /// The reply of ACL LOG.
-    pub(crate) fn write(&self, most: usize, out: &mut dyn Sink) {
+    pub fn write(&self, most: usize, out: &mut dyn Sink) {
         let (now_ms, entries) = (wall_time().as_millis() as u64, self.entries.lock());
         out.array(entries.0.len().min(most));
         for Entry { id, denied, count, client, first_ms, last_ms } in entries.0.iter().take(most) {

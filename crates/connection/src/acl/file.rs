@@ -31,17 +31,17 @@ const KEYWORDS: [&str; 13] = [
 
 /// The users of a file.
 #[derive(Clone, Debug)]
-pub(crate) struct AclFile {
-    pub(crate) users: UserMap,
+pub struct AclFile {
+    pub users: UserMap,
     /// Differs between files that define different users. It does not depend on `requirepass`.
-    pub(crate) digest: String,
+    pub digest: String,
     /// The file decides the rules of `default`, but not its passwords.
-    pub(crate) keeps_default_password: bool,
-    pub(crate) warnings: Vec<String>,
+    pub keeps_default_password: bool,
+    pub warnings: Vec<String>,
 }
 
 impl AclFile {
-    pub(crate) fn new(users: UserMap) -> AclFile {
+    pub fn new(users: UserMap) -> AclFile {
         let mut file =
             AclFile { users, digest: String::new(), keeps_default_password: false, warnings: Vec::new() };
         file.digest = Hash::of(&file.text()).text();
@@ -49,7 +49,7 @@ impl AclFile {
     }
 
     /// Reads `aclfile`. Empty lines and lines that begin with `#` are skipped.
-    pub(crate) fn read(catalog: &'static Catalog, path: &str) -> Result<AclFile, String> {
+    pub fn read(catalog: &'static Catalog, path: &str) -> Result<AclFile, String> {
         let mut text = Vec::new();
         let read = std::fs::File::open(path)
             .and_then(|file| file.take(FILE_BYTES as u64 + 1).read_to_end(&mut text));
@@ -76,7 +76,7 @@ impl AclFile {
         Ok(file)
     }
 
-    pub(crate) fn parse(catalog: &'static Catalog, lines: &[UserLine]) -> Result<AclFile, String> {
+    pub fn parse(catalog: &'static Catalog, lines: &[UserLine]) -> Result<AclFile, String> {
         let mut users = UserMap::new();
         let mut warnings = Vec::new();
         for UserLine { place, words } in lines {
@@ -128,7 +128,7 @@ impl AclFile {
     }
 
     /// The text of a file with these users.
-    pub(crate) fn text(&self) -> Vec<u8> {
+    pub fn text(&self) -> Vec<u8> {
         self.users.values().flat_map(|user| [user.line(), b"\n".to_vec()].concat()).collect()
     }
 }

@@ -7,35 +7,42 @@
 pub(crate) mod absent;
 mod catalog;
 mod denial;
-pub(crate) mod file;
+pub mod file;
 mod selector;
 #[cfg(test)]
 pub(crate) mod tests;
 mod user;
 
-pub(crate) use catalog::{Catalog, named};
-pub(crate) use denial::{Context, DenialLog, Denied, Reason};
+pub use catalog::Catalog;
+pub use catalog::named;
+pub use denial::Context;
+pub(crate) use denial::DenialLog;
+pub use denial::Denied;
+pub use denial::Reason;
 pub(crate) use selector::Denial;
 pub use user::DEFAULT;
-pub(crate) use user::{Hash, User, to_bytes, to_text};
+pub use user::Hash;
+pub use user::User;
+pub(crate) use user::to_bytes;
+pub use user::to_text;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Users by name.
-pub(crate) type UserMap = BTreeMap<Vec<u8>, Arc<User>>;
+pub type UserMap = BTreeMap<Vec<u8>, Arc<User>>;
 
 /// The user of a connection.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Login {
+pub struct Login {
     /// `None` for `default` while the cluster has no such user.
-    pub(crate) user: Option<Arc<User>>,
+    pub user: Option<Arc<User>>,
     /// When the client got in, and with which password; `None` until it has.
-    pub(crate) proof: Option<(u64, Option<Hash>)>,
+    pub proof: Option<(u64, Option<Hash>)>,
 }
 
 impl Login {
-    pub(crate) fn name(&self) -> &[u8] {
+    pub fn name(&self) -> &[u8] {
         self.user.as_ref().map_or(DEFAULT, |user| &user.name)
     }
 }

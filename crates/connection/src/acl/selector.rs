@@ -19,7 +19,7 @@ const WRITE: u8 = 2;
 
 /// Why a request is refused, in the order in which it is checked. The numbers are indexes of arguments.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Denial {
+pub enum Denial {
     Command,
     Key(usize),
     Channel(usize),

@@ -2,7 +2,7 @@
 
 use super::file::AclFile;
 use super::*;
-use crate::serve::COMMANDS;
+use crate::process::COMMAND_SET;
 use kvorum_keyspace::Flags;
 use proptest::prelude::*;
 
@@ -11,7 +11,7 @@ pub(crate) fn split(line: &str) -> Vec<&[u8]> {
 }
 
 pub(crate) fn user(rules: &str) -> User {
-    User::new(&COMMANDS.acl, b"ann").with_rules(&split(rules), 1).unwrap()
+    User::new(&COMMAND_SET.acl, b"ann").with_rules(&split(rules), 1).unwrap()
 }
 
 fn check(user: &User, line: &str) -> Result<(), Denial> {
@@ -22,7 +22,7 @@ fn check(user: &User, line: &str) -> Result<(), Denial> {
 #[test]
 fn every_command_of_every_port_needs_a_right() {
     let (nothing, no_keys) = (user("on allkeys allchannels"), user("on +@all"));
-    for entry in COMMANDS.acl.entries() {
+    for entry in COMMAND_SET.acl.entries() {
         let (command, name) = (entry.command, entry.command.name);
         assert_eq!(nothing.check(command, &[b"x"]).is_ok(), command.flags.has(Flags::NO_AUTH), "{name}");
         assert_eq!(user(&format!("+{name}")).check(command, &[b"x"]), Ok(()), "{name}");
@@ -40,7 +40,7 @@ fn every_command_of_every_port_needs_a_right() {
             assert!(forms.iter().any(|line| no_keys.check(command, &split(line)).is_err()), "{name}");
         }
     }
-    let exempt = COMMANDS.acl.entries().iter().filter(|entry| entry.command.flags.has(Flags::NO_AUTH));
+    let exempt = COMMAND_SET.acl.entries().iter().filter(|entry| entry.command.flags.has(Flags::NO_AUTH));
     let mut exempt: Vec<&str> = exempt.map(|entry| entry.command.name).collect();
     exempt.sort_unstable();
     assert_eq!(
@@ -66,7 +66,7 @@ fn no_option_reaches_a_key_that_the_user_may_not_use() {
 fn rules_of_a_later_version_never_give_more() {
     let stored = |rules: &str| {
         let rules = rules.split(' ').map(str::to_owned).collect();
-        User::from_stored(&COMMANDS.acl, "ann", &kvorum_cluster::StoredUser { rules, credentials_ms: 0 })
+        User::from_stored(&COMMAND_SET.acl, "ann", &kvorum_cluster::StoredUser { rules, credentials_ms: 0 })
     };
     assert_eq!(check(&stored("on ~* +@all -later +@later"), "GET a"), Ok(()));
     for rules in ["on ~* +@all -@later", "on ~* +@all databases=1"] {
@@ -85,11 +85,11 @@ proptest! {
         )
     ) {
         let rules: Vec<&[u8]> = rules.iter().map(String::as_bytes).collect();
-        let Ok(user) = User::new(&COMMANDS.acl, "änn".as_bytes()).with_rules(&rules, 0) else { return Ok(()) };
-        prop_assert_eq!(&User::from_stored(&COMMANDS.acl, &to_text(&user.name), &user.stored()), &user);
+        let Ok(user) = User::new(&COMMAND_SET.acl, "änn".as_bytes()).with_rules(&rules, 0) else { return Ok(()) };
+        prop_assert_eq!(&User::from_stored(&COMMAND_SET.acl, &to_text(&user.name), &user.stored()), &user);
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, user.line()).unwrap();
-        prop_assert_eq!(&*AclFile::read(&COMMANDS.acl, file.path().to_str().unwrap()).unwrap().users[&user.name], &user);
+        prop_assert_eq!(&*AclFile::read(&COMMAND_SET.acl, file.path().to_str().unwrap()).unwrap().users[&user.name], &user);
     }
 }
 
@@ -99,7 +99,9 @@ fn a_file_is_read_as_people_write_it_and_its_errors_quote_no_password() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, text).unwrap();
         let path = file.path().to_str().unwrap();
-        AclFile::read(&COMMANDS.acl, path).map(|file| file.users.len()).map_err(|why| why.replace(path, ""))
+        AclFile::read(&COMMAND_SET.acl, path)
+            .map(|file| file.users.len())
+            .map_err(|why| why.replace(path, ""))
     };
     assert_eq!(read("\u{feff}# users\r\n\r\n  user  a\ton >x (~a +get)\r\nuser b"), Ok(2));
     assert_eq!(read("user a\nuser a").unwrap_err(), ":2: Duplicate user 'a' found");
@@ -127,7 +129,7 @@ fn a_label_query_reads_only_the_keys_of_selectors_that_allow_it() {
 #[test]
 fn wait_and_waitaof_have_the_categories_of_redis_7_4() {
     for name in ["wait", "waitaof"] {
-        let categories: Vec<_> = COMMANDS.acl.find(name.as_bytes()).unwrap().acl_categories().collect();
+        let categories: Vec<_> = COMMAND_SET.acl.find(name.as_bytes()).unwrap().acl_categories().collect();
         assert_eq!(categories, ["slow", "blocking", "connection"], "{name}");
     }
 }
@@ -137,7 +139,7 @@ fn rules_keep_the_names_of_absent_commands_and_categories() {
     let rules = "-@all +get +arcount -vadd +@json -@search +client|capa -commandlog|reset +json.debug|memory";
     let ann = user(&format!("~* {}", rules.to_uppercase()));
     assert!(ann.line().ends_with(rules.as_bytes()));
-    assert_eq!(User::from_stored(&COMMANDS.acl, "ann", &ann.stored()), ann);
+    assert_eq!(User::from_stored(&COMMAND_SET.acl, "ann", &ann.stored()), ann);
     assert_eq!(check(&ann, "GET a"), Ok(()));
     assert_eq!(check(&ann, "CLIENT ID"), Err(Denial::Command));
     for typo in ["+json.gett", "-@jsonn", "+client|capa|x"] {

@@ -24,10 +24,10 @@ const TOO_MANY_SELECTORS: &str = "A user can have at most 64 selectors";
 
 /// The SHA-256 of a password, in hex digits.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Hash([u8; 64]);
+pub struct Hash([u8; 64]);
 
 impl Hash {
-    pub(crate) fn of(password: &[u8]) -> Hash {
+    pub fn of(password: &[u8]) -> Hash {
         let digest = ring::digest::digest(&ring::digest::SHA256, password);
         let mut digits = [0; 64];
         hex::encode_to_slice(digest, &mut digits).expect("a SHA-256 digest has 32 bytes");
@@ -39,7 +39,7 @@ impl Hash {
         digits.try_into().ok().filter(|_| is_hex).map(Hash).ok_or(NO_HASH)
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         to_text(&self.0)
     }
 
@@ -58,11 +58,11 @@ impl std::fmt::Debug for Hash {
 
 /// A user.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct User {
-    pub(crate) name: Vec<u8>,
+pub struct User {
+    pub name: Vec<u8>,
     credentials: Credentials,
     /// See [`StoredUser::credentials_ms`].
-    pub(crate) credentials_ms: u64,
+    pub credentials_ms: u64,
     /// The flag about the payloads of RESTORE. It has no effect, because all payloads are checked.
     sanitize: Option<&'static str>,
     /// At least one.
@@ -78,7 +78,7 @@ struct Credentials {
 
 impl User {
     /// A user who is off and may do nothing.
-    pub(crate) fn new(catalog: &'static Catalog, name: &[u8]) -> User {
+    pub fn new(catalog: &'static Catalog, name: &[u8]) -> User {
         let mut selector = Selector::new(catalog);
         selector.settle();
         User {
@@ -110,13 +110,13 @@ impl User {
     }
 
     /// This user with the passwords of another one.
-    pub(crate) fn with_passwords_of(&self, other: &User) -> User {
+    pub fn with_passwords_of(&self, other: &User) -> User {
         let credentials = Credentials { is_on: self.credentials.is_on, ..other.credentials.clone() };
         User { credentials, ..self.clone() }
     }
 
     /// This user after the rules of ACL SETUSER, or Redis's error.
-    pub(crate) fn with_rules(&self, rules: Args<'_>, now_ms: u64) -> Result<User, Error> {
+    pub fn with_rules(&self, rules: Args<'_>, now_ms: u64) -> Result<User, Error> {
         if has_blank(&self.name) {
             return Err(Error::new("ERR Usernames can't contain spaces or null characters"));
         }
@@ -143,7 +143,7 @@ impl User {
     }
 
     /// This user as the successor of another one with its name.
-    pub(crate) fn after(self, old: &User, now_ms: u64) -> User {
+    pub fn after(self, old: &User, now_ms: u64) -> User {
         User {
             credentials_ms: if self.credentials == old.credentials { old.credentials_ms } else { now_ms },
             ..self
@@ -152,7 +152,7 @@ impl User {
 
     /// The user that the cluster has stored. Rules about commands that this version does not know have nothing to decide. Any other rule that
     /// it cannot read leaves a user who may do nothing.
-    pub(crate) fn from_stored(catalog: &'static Catalog, name: &str, stored: &StoredUser) -> User {
+    pub fn from_stored(catalog: &'static Catalog, name: &str, stored: &StoredUser) -> User {
         let mut user = User::new(catalog, &to_bytes(name));
         if stored.rules.iter().any(|rule| user.apply(&to_bytes(rule), true).is_err()) {
             user = User::new(catalog, &user.name);
@@ -162,11 +162,11 @@ impl User {
     }
 
     /// The commands that its rules refer to.
-    pub(crate) fn catalog(&self) -> &'static Catalog {
+    pub fn catalog(&self) -> &'static Catalog {
         self.selectors[0].catalog
     }
 
-    pub(crate) fn stored(&self) -> StoredUser {
+    pub fn stored(&self) -> StoredUser {
         StoredUser {
             rules: self.rules().iter().map(|rule| to_text(rule)).collect(),
             credentials_ms: self.credentials_ms,
@@ -174,7 +174,7 @@ impl User {
     }
 
     /// The stored form without password hashes, for the user's own proxy.
-    pub(crate) fn without_hashes(&self) -> StoredUser {
+    pub fn without_hashes(&self) -> StoredUser {
         let mut stored = self.stored();
         stored.rules.retain(|rule| !rule.starts_with('#'));
         stored
@@ -218,7 +218,7 @@ impl User {
     }
 
     /// Whether a client logs in with this password; `None` for a client that gives none.
-    pub(crate) fn admits(&self, password: Option<&Hash>) -> bool {
+    pub fn admits(&self, password: Option<&Hash>) -> bool {
         let Credentials { is_on, takes_any_password, passwords } = &self.credentials;
         *is_on
             && (*takes_any_password
@@ -226,24 +226,24 @@ impl User {
     }
 
     /// Whether it has `nopass`.
-    pub(crate) fn takes_any_password(&self) -> bool {
+    pub fn takes_any_password(&self) -> bool {
         self.credentials.takes_any_password
     }
 
-    pub(crate) fn has_password(&self, password: &[u8]) -> bool {
+    pub fn has_password(&self, password: &[u8]) -> bool {
         self.credentials.passwords.contains(&Hash::of(password))
     }
 
     /// Whether its requests need a check.
-    pub(crate) fn is_restricted(&self) -> bool {
+    pub fn is_restricted(&self) -> bool {
         !self.selectors.iter().any(Selector::allows_everything)
     }
 
-    pub(crate) fn reads_all_keys(&self) -> bool {
+    pub fn reads_all_keys(&self) -> bool {
         self.selectors.iter().any(Selector::reads_all_keys)
     }
 
-    pub(crate) fn may_read(&self, key: &[u8]) -> bool {
+    pub fn may_read(&self, key: &[u8]) -> bool {
         self.selectors.iter().any(|selector| selector.may_read(key))
     }
 
@@ -257,7 +257,7 @@ impl User {
     }
 
     /// Its name and its rules, for a server that runs commands of its client.
-    pub(crate) fn forwarded(&self) -> Vec<String> {
+    pub fn forwarded(&self) -> Vec<String> {
         [vec![to_text(&self.name)], self.stored().rules].concat()
     }
 
@@ -280,7 +280,7 @@ impl User {
 
     /// Checks a request with the [row that it names](super::named). One selector must allow all of it. Otherwise the denial is that of the
     /// selector that came farthest.
-    pub(crate) fn check(&self, command: &Command, args: Args<'_>) -> Result<(), Denial> {
+    pub fn check(&self, command: &Command, args: Args<'_>) -> Result<(), Denial> {
         let mut farthest = Denial::Command;
         for selector in &self.selectors {
             match selector.check(command, args) {
@@ -309,17 +309,17 @@ impl User {
 
     /// The user with the default flag that Redis 8.6 shows. It is not stored, because that would change the
     /// digest of an unchanged ACL file.
-    pub(crate) fn shown(&self) -> User {
+    pub fn shown(&self) -> User {
         User { sanitize: self.sanitize.or(Some("sanitize-payload")), ..self.clone() }
     }
 
     /// Its line in ACL LIST and in a file.
-    pub(crate) fn line(&self) -> Vec<u8> {
+    pub fn line(&self) -> Vec<u8> {
         [vec![b"user".to_vec(), self.name.clone()], self.rules()].concat().join(&b' ')
     }
 
     /// The reply of ACL GETUSER.
-    pub(crate) fn describe(&self, out: &mut dyn Sink) {
+    pub fn describe(&self, out: &mut dyn Sink) {
         let describe = |selector: &Selector, out: &mut dyn Sink| {
             let parts = [
                 ("commands", selector.command_rules()),
@@ -381,7 +381,7 @@ fn joined(rules: Args<'_>) -> Result<Vec<Vec<u8>>, Error> {
 }
 
 /// Bytes in the form of [`StoredUsers`](kvorum_cluster::StoredUsers).
-pub(crate) fn to_text(bytes: &[u8]) -> String {
+pub fn to_text(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 

@@ -19,7 +19,7 @@ fn documented(row: &Adaptation) -> String {
 
 #[test]
 fn the_documentation_lists_the_adaptations_of_the_table() {
-    const BEGIN: &str = "<!-- From the table of adaptations. UPDATE_DOCS=1 cargo test -p kvorum-frontend \
+    const BEGIN: &str = "<!-- From the table of adaptations. UPDATE_DOCS=1 cargo test -p kvorum-connection \
                          documentation_lists -->\n\n\
                          | Library | Behaviour | Reason | Library name | Setting |\n|---|---|---|---|---|\n";
     let path = repository().join("docs/reference/libraries.md");
@@ -37,7 +37,7 @@ fn the_documentation_lists_the_adaptations_of_the_table() {
 fn a_file_that_names_a_library_refers_to_the_table() {
     const LIBRARIES: &str = "BullMQ go-redis ioredis Jedis Lettuce node-redis NRedisStack redis-py redis-rs \
                              Redisson rueidis SE.Redis StackExchange";
-    let crates = ["cluster", "endpoint", "frontend", "keyspace", "node"];
+    let crates = ["cluster", "connection", "endpoint", "frontend", "keyspace", "node", "proxy", "replica"];
     let mut paths = Vec::from(crates.map(|name| repository().join("crates").join(name).join("src")));
     while let Some(path) = paths.pop() {
         if path.file_stem().is_some_and(|name| name == "tests" || name == "adaptations") {

@@ -8,19 +8,19 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 /// A longer name is cut.
-pub(crate) const MAX_NAME_BYTES: usize = 256;
+pub const MAX_NAME_BYTES: usize = 256;
 
 /// A client of a proxy, as that proxy describes it.
 #[derive(Clone, Debug)]
-pub(crate) struct Claim {
-    pub(crate) id: u64,
-    pub(crate) address: SocketAddr,
-    pub(crate) name: Vec<u8>,
+pub struct Claim {
+    pub id: u64,
+    pub address: SocketAddr,
+    pub name: Vec<u8>,
 }
 
 impl Claim {
     /// Returns `None` if the address is not `ip:port`. The name keeps only what CLIENT SETNAME accepts.
-    pub(crate) fn parse(id: u64, address: &[u8], name: &[u8]) -> Option<Claim> {
+    pub fn parse(id: u64, address: &[u8], name: &[u8]) -> Option<Claim> {
         Some(Claim {
             id: ids::of_proxy(id),
             address: std::str::from_utf8(address).ok()?.parse().ok()?,
@@ -31,16 +31,16 @@ impl Claim {
 
 impl Client {
     /// The proxy's client whose command this connection is running.
-    pub(crate) fn claim(&self) -> Option<Claim> {
+    pub fn claim(&self) -> Option<Claim> {
         self.claim.lock().as_deref().cloned()
     }
 
-    pub(crate) fn set_claim(&self, claim: Option<Claim>) {
+    pub fn set_claim(&self, claim: Option<Claim>) {
         *self.claim.lock() = claim.map(Box::new);
     }
 
     /// The host, user and name of the client of the current command. Its connections all have the same label.
-    pub(crate) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         let name = self.claim().map_or_else(|| self.name(), |claim| claim.name);
         let shown = |text: &[u8]| text[..text.len().min(MAX_NAME_BYTES)].escape_ascii().to_string();
         let host = self.shown_address().ip().to_canonical();
@@ -48,7 +48,7 @@ impl Client {
     }
 
     /// Whether it is an application on a data port, and no endpoint, proxy or server.
-    pub(crate) fn is_plain_data_client(&self) -> bool {
+    pub fn is_plain_data_client(&self) -> bool {
         !self.is_endpoint && !self.is_internal.is_on()
     }
 

@@ -17,27 +17,27 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 /// The numbers of clients by state, and of their keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ClientCounts {
-    pub(crate) connected: u32,
-    pub(crate) blocked: u32,
-    pub(crate) subscribed: u32,
-    pub(crate) tracking: u32,
-    pub(crate) watching: u32,
-    pub(crate) watched_keys: u32,
+pub struct ClientCounts {
+    pub connected: u32,
+    pub blocked: u32,
+    pub subscribed: u32,
+    pub tracking: u32,
+    pub watching: u32,
+    pub watched_keys: u32,
     /// See [`Tracking::sizes`](super::tracking::Tracking::sizes). Only reports have these.
-    pub(crate) tracking_sizes: [u32; 3],
+    pub tracking_sizes: [u32; 3],
 }
 
 /// What a proxy says about the clients of one user.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct ClientReport {
+pub struct ClientReport {
     /// Random, and the same in all reports of this proxy about this user.
-    pub(crate) reporter: u64,
-    pub(crate) counts: ClientCounts,
+    pub reporter: u64,
+    pub counts: ClientCounts,
 }
 
 impl ClientCounts {
-    pub(crate) fn of(client: &Client) -> ClientCounts {
+    pub fn of(client: &Client) -> ClientCounts {
         let watched_keys = client.meters.watched.load(Ordering::Relaxed) as u32;
         ClientCounts {
             connected: 1,
@@ -67,14 +67,14 @@ impl AddAssign for ClientCounts {
 
 impl Client {
     /// Keeps the report that a proxy has sent on this connection.
-    pub(crate) fn record_report(&self, report: ClientReport) {
+    pub fn record_report(&self, report: ClientReport) {
         *self.meters.report.lock() = Some((clock::now(), report));
     }
 }
 
 impl Clients {
     /// The clients of this port and of its proxies.
-    pub(crate) fn counts(&self) -> ClientCounts {
+    pub fn counts(&self) -> ClientCounts {
         let mut counts = self.proxied_counts();
         for client in self.all().iter().filter(|client| !client.is_internal.is_on()) {
             counts += ClientCounts::of(client);
@@ -84,7 +84,7 @@ impl Clients {
     }
 
     /// The clients that proxies have reported to this port.
-    pub(crate) fn proxied_counts(&self) -> ClientCounts {
+    pub fn proxied_counts(&self) -> ClientCounts {
         let mut reports: Vec<(Instant, ClientReport)> =
             self.live.lock().values().filter_map(|client| *client.meters.report.lock()).collect();
         reports.retain(|(at, _)| clock::since(*at) < REPORT_LIFETIME);

@@ -20,7 +20,7 @@ const SERVER_MASK: u64 = (0x1f << 25) | (0x7f << 45);
 
 /// Assigns the client IDs of a port. The default is for a data port or the Sentinel port.
 #[derive(Debug, Default)]
-pub(crate) struct ClientIds(Mutex<(Owner, u64)>);
+pub struct ClientIds(Mutex<(Owner, u64)>);
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Owner {
@@ -35,7 +35,7 @@ impl ClientIds {
         ClientIds(Mutex::new((Owner::Endpoint(ServerId(0)), 0)))
     }
 
-    pub(crate) fn next(&self) -> u64 {
+    pub fn next(&self) -> u64 {
         let (owner, counter) = &mut *self.0.lock();
         *counter += 1;
         match *owner {
@@ -46,7 +46,7 @@ impl ClientIds {
     }
 
     /// Switches to the endpoint IDs of a server that has started this often.
-    pub(crate) fn start_server(&self, server: ServerId, starts: u64) {
+    pub fn start_server(&self, server: ServerId, starts: u64) {
         let (owner, counter) = &mut *self.0.lock();
         *owner = Owner::Endpoint(server);
         // Clients of other servers may still remember IDs from before the restart.
@@ -54,7 +54,7 @@ impl ClientIds {
     }
 
     /// Switches to the IDs of a proxy. Proxies need no coordination, because their range is sparse.
-    pub(crate) fn start_proxy(&self) {
+    pub fn start_proxy(&self) {
         *self.0.lock() = (Owner::Proxy, rand::random_range(0..PROXY / 2));
     }
 }

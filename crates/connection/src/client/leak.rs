@@ -33,7 +33,7 @@ impl Activity {
     }
 
     /// Its word in CLIENT LIST.
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Activity::Busy => "busy",
             Activity::Listening => "listening",

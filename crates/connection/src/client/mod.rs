@@ -1,16 +1,16 @@
 //! The connections of one port, for CLIENT LIST, CLIENT KILL and the like.
 
-pub(crate) mod auth;
-pub(crate) mod claim;
-pub(crate) mod counts;
-pub(crate) mod ids;
-pub(crate) mod leak;
-pub(crate) mod monitor;
+pub mod auth;
+pub mod claim;
+pub mod counts;
+pub mod ids;
+pub mod leak;
+pub mod monitor;
 pub(crate) mod port_load;
-pub(crate) mod proxies;
-pub(crate) mod pubsub;
-pub(crate) mod query;
-pub(crate) mod tracking;
+pub mod proxies;
+pub mod pubsub;
+pub mod query;
+pub mod tracking;
 pub(crate) mod watches;
 
 use crate::acl::{Login, User};
@@ -35,7 +35,7 @@ use tokio::sync::Notify;
 
 /// All connections of a port.
 #[derive(Debug, Default)]
-pub(crate) struct Clients {
+pub struct Clients {
     /// The number of the port.
     port: u16,
     is_endpoint: bool,
@@ -47,34 +47,34 @@ pub(crate) struct Clients {
 
 /// The state of one connection that others can see.
 #[derive(Debug)]
-pub(crate) struct Client {
+pub struct Client {
     /// Unique on its port, and at an endpoint in the whole cluster: see [`ids`].
-    pub(crate) id: u64,
+    pub id: u64,
     /// The client's address.
-    pub(crate) peer: SocketAddr,
+    pub peer: SocketAddr,
     /// The address it connected to.
-    pub(crate) local: SocketAddr,
+    pub local: SocketAddr,
     /// The port that serves it. For a client of a leader port or unix socket, this is not the port of `local`.
-    pub(crate) port: u16,
+    pub port: u16,
     /// Whether that port is an endpoint.
     pub(crate) is_endpoint: bool,
     /// It has not been checked against the cluster's `default` user yet.
-    pub(crate) awaits_admission: Flag,
+    pub awaits_admission: Flag,
     /// It is a connection from a proxy.
-    pub(crate) is_internal: Flag,
+    pub is_internal: Flag,
     /// It is the link of a proxy that sends no heartbeats. At level 5, that proxy has version 0.4.
-    pub(crate) lacks_heartbeats: Flag,
+    pub lacks_heartbeats: Flag,
     /// Set if it carries the subscriptions of a proxy's clients.
-    pub(crate) feed: FeedSlot,
+    pub feed: FeedSlot,
     /// The ID of the proxy's client whose command it runs; 0 for none.
-    pub(crate) acts_for: AtomicU64,
+    pub acts_for: AtomicU64,
     /// Set while it runs a command for a client that its proxy has named.
     claim: Mutex<Option<Box<Claim>>>,
     /// Its next replies wait until the other servers know its subscriptions.
-    pub(crate) has_unannounced: Flag,
+    pub has_unannounced: Flag,
     /// The file descriptor of its socket, for comparison with the system's tools.
-    pub(crate) fd: i32,
-    pub(crate) created: Instant,
+    pub fd: i32,
+    pub created: Instant,
     /// Unset for a client that only stands for another one.
     generation: OnceLock<ClientGeneration>,
     /// The selected database.
@@ -84,23 +84,23 @@ pub(crate) struct Client {
     /// READONLY: a follower may serve its reads.
     pub(crate) readonly: Flag,
     /// CLIENT NO-TOUCH: its reads do not count as uses of the keys.
-    pub(crate) no_touch: Flag,
+    pub no_touch: Flag,
     /// CLIENT NO-EVICT: it is not disconnected because of the size of its buffers.
-    pub(crate) no_evict: Flag,
+    pub no_evict: Flag,
     /// It sent MONITOR.
-    pub(crate) monitors: Flag,
+    pub monitors: Flag,
     /// Its address is that of a proxy or a server, so its user may be on another machine.
-    pub(crate) is_remote: Flag,
+    pub is_remote: Flag,
     /// It sent KVORUM LINK.
-    pub(crate) is_link: Flag,
+    pub is_link: Flag,
     /// It reached the endpoint through a base port that has no replica.
-    pub(crate) uses_base_port: Flag,
+    pub uses_base_port: Flag,
     /// Its channels carry only Sentinel events.
     pub(crate) uses_sentinel_port: Flag,
     /// Its connection finishes the requests that it has received, and closes.
     pub(crate) is_draining: Flag,
     /// Its connection has TLS.
-    pub(crate) is_encrypted: Flag,
+    pub is_encrypted: Flag,
     login: Mutex<Login>,
     /// Its user may not do everything.
     is_restricted: AtomicBool,
@@ -109,14 +109,14 @@ pub(crate) struct Client {
     /// Numbers of its subscriptions of each [`Kind`].
     subscriptions: [AtomicUsize; 3],
     /// CLIENT TRACKING.
-    pub(crate) tracked: Tracked,
+    pub tracked: Tracked,
     /// The names of its subscriptions on a data port.
     names: Mutex<[BTreeSet<Vec<u8>>; 3]>,
     /// Their memory, here and in the channels of the server.
     pub(crate) subscription_bytes: AtomicUsize,
     profile: Mutex<Profile>,
     /// Measured by the connection in each turn.
-    pub(crate) meters: Meters,
+    pub meters: Meters,
     /// Lines that MONITOR still has to send to this client.
     pub(crate) outbox: Outbox,
     /// It is disconnected because its outbox was full.
@@ -131,31 +131,31 @@ pub(crate) struct Client {
 
 /// A setting of a client or a server. One task sets it, and others may read it at any time.
 #[derive(Debug, Default)]
-pub(crate) struct Flag(AtomicBool);
+pub struct Flag(AtomicBool);
 
 impl Flag {
-    pub(crate) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set(&self, on: bool) {
+    pub fn set(&self, on: bool) {
         self.0.store(on, Ordering::Relaxed);
     }
 }
 
 /// The texts that a client gave about itself, and its last command.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Profile {
-    pub(crate) name: Vec<u8>,
-    pub(crate) lib_name: Vec<u8>,
+pub struct Profile {
+    pub name: Vec<u8>,
+    pub lib_name: Vec<u8>,
     pub(crate) lib_ver: Vec<u8>,
     /// Name of the last command.
-    pub(crate) command: &'static str,
+    pub command: &'static str,
 }
 
 /// Measurements of a connection. Its own task writes them, and other tasks may read them at any time.
 #[derive(Debug, Default)]
-pub(crate) struct Meters {
+pub struct Meters {
     /// When the client last sent bytes or took replies, in milliseconds since it connected.
     active_ms: AtomicU64,
     /// When its last byte was noticed, on the same scale, and at least 1; 0 while it may send more.
@@ -169,31 +169,31 @@ pub(crate) struct Meters {
     /// The last report of a proxy on this connection, and when it came.
     report: Mutex<Option<(Instant, counts::ClientReport)>>,
     /// Number of watched keys.
-    pub(crate) watched: AtomicUsize,
+    pub watched: AtomicUsize,
     /// Bytes received but not parsed yet.
-    pub(crate) input_bytes: AtomicUsize,
+    pub input_bytes: AtomicUsize,
     /// Free bytes in the buffer for requests.
     pub(crate) input_free: AtomicUsize,
     /// Bytes of the arguments of running and held requests.
-    pub(crate) argument_bytes: AtomicUsize,
+    pub argument_bytes: AtomicUsize,
     /// One more than the number of commands that wait for EXEC; 0 outside of a transaction.
-    pub(crate) queued: AtomicUsize,
+    pub queued: AtomicUsize,
     /// Memory of these commands, and of the watched keys.
     pub(crate) transaction_bytes: AtomicUsize,
     /// Bytes of replies not written yet, in all buffers.
-    pub(crate) output_bytes: AtomicUsize,
+    pub output_bytes: AtomicUsize,
     /// Capacity of the buffer for replies, in bytes.
     pub(crate) output_capacity: AtomicUsize,
     /// The most bytes of replies that have waited at a time.
-    pub(crate) output_peak: AtomicUsize,
+    pub output_peak: AtomicUsize,
     /// Bytes read so far.
-    pub(crate) read_bytes: AtomicU64,
+    pub read_bytes: AtomicU64,
     /// Bytes written so far.
-    pub(crate) written_bytes: AtomicU64,
+    pub written_bytes: AtomicU64,
     /// Commands run so far.
-    pub(crate) commands: AtomicU64,
+    pub commands: AtomicU64,
     /// Whether the gate holds the client, or the client waits in a blocking command.
-    pub(crate) blocked: AtomicBool,
+    pub blocked: AtomicBool,
     /// Whether its wait has no counterpart in Redis: a command that involves other servers, or a proxy's poll.
     pub(crate) awaits_servers: Flag,
     /// Whether the client waits in a command that CLIENT UNBLOCK can end.
@@ -202,7 +202,7 @@ pub(crate) struct Meters {
 
 /// How CLIENT UNBLOCK ends a wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
-pub(crate) enum Unblock {
+pub enum Unblock {
     /// As if the time-out had been reached.
     Timeout = 1,
     /// With an error.
@@ -221,12 +221,12 @@ impl Meters {
 }
 
 impl Clients {
-    pub(crate) fn of_port(port: u16, ids: Arc<ClientIds>, is_endpoint: bool) -> Clients {
+    pub fn of_port(port: u16, ids: Arc<ClientIds>, is_endpoint: bool) -> Clients {
         Clients { port, is_endpoint, ids, ..Clients::default() }
     }
 
     /// Registers a connection.
-    pub(crate) fn enter(&self, peer: SocketAddr, local: SocketAddr, fd: i32) -> Arc<Client> {
+    pub fn enter(&self, peer: SocketAddr, local: SocketAddr, fd: i32) -> Arc<Client> {
         let client = Arc::new(Client {
             id: self.ids.next(),
             peer,
@@ -276,23 +276,23 @@ impl Clients {
     }
 
     /// Removes a connection that has ended.
-    pub(crate) fn leave(&self, client: &Client) {
+    pub fn leave(&self, client: &Client) {
         self.live.lock().remove(&client.id);
     }
 
     /// Number of connections.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.live.lock().len()
     }
 
     /// Memory of all connections, in bytes.
-    pub(crate) fn memory_bytes(&self) -> u64 {
+    pub fn memory_bytes(&self) -> u64 {
         let one = |client: &Arc<Client>| client.memory_bytes() as u64;
         self.live.lock().values().map(one).sum()
     }
 
     /// The sizes of the largest buffer for requests and of the largest buffer for replies.
-    pub(crate) fn largest_buffers(&self) -> (usize, usize) {
+    pub fn largest_buffers(&self) -> (usize, usize) {
         let live = self.live.lock();
         let largest = |meter: fn(&Meters) -> &AtomicUsize| {
             live.values().map(|client| meter(&client.meters).load(Ordering::Relaxed)).max().unwrap_or(0)
@@ -301,17 +301,17 @@ impl Clients {
     }
 
     /// All connections, by id.
-    pub(crate) fn all(&self) -> Vec<Arc<Client>> {
+    pub fn all(&self) -> Vec<Arc<Client>> {
         self.live.lock().values().cloned().collect()
     }
 
     /// The connection with this id.
-    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
+    pub fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.live.lock().get(&id).cloned()
     }
 
     /// Counts a proxy's client as blocked until the result is dropped.
-    pub(crate) fn count_proxied_waiter(&self) -> Arc<()> {
+    pub fn count_proxied_waiter(&self) -> Arc<()> {
         Arc::clone(&self.proxied_waiters)
     }
 
@@ -322,14 +322,14 @@ impl Clients {
 
 impl Client {
     /// Memory that the client holds: buffers, a transaction, watched keys, subscriptions and unread messages.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let held = [&self.meters.transaction_bytes, &self.subscription_bytes]
             .map(|bytes| bytes.load(Ordering::Relaxed));
         self.meters.buffer_bytes() + held[0] + held[1] + self.outbox.len()
     }
 
     /// Whether the client runs on this machine.
-    pub(crate) fn is_local(&self) -> bool {
+    pub fn is_local(&self) -> bool {
         self.peer.ip().to_canonical().is_loopback() && !self.is_remote.is_on()
     }
 
@@ -339,7 +339,7 @@ impl Client {
     }
 
     /// Puts a message into the client's outbox. Disconnects the client if more than `most` bytes would wait there.
-    pub(crate) fn send(&self, message: &[u8], most: usize) {
+    pub fn send(&self, message: &[u8], most: usize) {
         if self.outbox.push(message, most) {
             self.notify();
         } else {
@@ -348,26 +348,26 @@ impl Client {
     }
 
     /// Disconnects a client for which a message does not fit.
-    pub(crate) fn flood(&self) {
+    pub fn flood(&self) {
         self.is_flooded.set(true);
         self.kill();
     }
 
     /// The selected database.
-    pub(crate) fn db(&self) -> u16 {
+    pub fn db(&self) -> u16 {
         self.db.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn select(&self, db: u16) {
+    pub fn select(&self, db: u16) {
         self.db.store(db, Ordering::Relaxed);
     }
 
     /// The version of RESP for replies.
-    pub(crate) fn protocol(&self) -> Protocol {
+    pub fn protocol(&self) -> Protocol {
         if self.resp3.is_on() { Protocol::Resp3 } else { Protocol::Resp2 }
     }
 
-    pub(crate) fn set_protocol(&self, protocol: Protocol) {
+    pub fn set_protocol(&self, protocol: Protocol) {
         self.resp3.set(protocol == Protocol::Resp3);
     }
 
@@ -378,19 +378,19 @@ impl Client {
     }
 
     /// Number of subscriptions of a kind.
-    pub(crate) fn subscriptions(&self, kind: Kind) -> usize {
+    pub fn subscriptions(&self, kind: Kind) -> usize {
         self.subscriptions[kind as usize].load(Ordering::Relaxed)
     }
 
     /// Looks at the names of its subscriptions of a kind, or changes them.
-    pub(crate) fn subscribed<T>(&self, kind: Kind, look: impl FnOnce(&mut BTreeSet<Vec<u8>>) -> T) -> T {
+    pub fn subscribed<T>(&self, kind: Kind, look: impl FnOnce(&mut BTreeSet<Vec<u8>>) -> T) -> T {
         let mut names = self.names.lock();
         let result = look(&mut names[kind as usize]);
         self.subscriptions[kind as usize].store(names[kind as usize].len(), Ordering::Relaxed);
         result
     }
 
-    pub(crate) fn is_subscribed(&self, kind: Kind, name: &[u8]) -> bool {
+    pub fn is_subscribed(&self, kind: Kind, name: &[u8]) -> bool {
         self.names.lock()[kind as usize].contains(name)
     }
 
@@ -399,11 +399,11 @@ impl Client {
         self.names.lock()[kind as usize].clone()
     }
 
-    pub(crate) fn login(&self) -> Login {
+    pub fn login(&self) -> Login {
         self.login.lock().clone()
     }
 
-    pub(crate) fn set_login(&self, login: Login) {
+    pub fn set_login(&self, login: Login) {
         self.change_login(|own| *own = login);
     }
 
@@ -416,45 +416,45 @@ impl Client {
 
     /// Looks at its user, unless that may do everything.
     #[inline]
-    pub(crate) fn if_restricted<T>(&self, look: impl FnOnce(&Arc<User>) -> T) -> Option<T> {
+    pub fn if_restricted<T>(&self, look: impl FnOnce(&Arc<User>) -> T) -> Option<T> {
         self.is_restricted.load(Ordering::Acquire).then(|| self.login.lock().user.as_ref().map(look))?
     }
 
     /// Ends the connection because of a change of its user. That waits while the client is [spared](Self::spare).
-    pub(crate) fn dismiss(&self) {
+    pub fn dismiss(&self) {
         if self.spared.lock().as_mut().map(|is_dismissed| *is_dismissed = true).is_none() {
             self.kill();
         }
     }
 
     /// The client changes users, and gets the reply even if it removes its own.
-    pub(crate) fn spare(&self) {
+    pub fn spare(&self) {
         self.spared.lock().get_or_insert(false);
     }
 
-    pub(crate) fn spare_no_more(&self) {
+    pub fn spare_no_more(&self) {
         if self.spared.lock().take() == Some(true) {
             self.kill();
         }
     }
 
     /// Whether the client has subscriptions.
-    pub(crate) fn is_subscriber(&self) -> bool {
+    pub fn is_subscriber(&self) -> bool {
         self.subscriptions.iter().any(|count| count.load(Ordering::Relaxed) > 0)
     }
 
     /// Changes the profile.
-    pub(crate) fn update(&self, change: impl FnOnce(&mut Profile)) {
+    pub fn update(&self, change: impl FnOnce(&mut Profile)) {
         change(&mut self.profile.lock());
     }
 
     /// Sets the command that CLIENT LIST and ACL LOG show.
-    pub(crate) fn record_command(&self, name: &'static str) {
+    pub fn record_command(&self, name: &'static str) {
         self.profile.lock().command = name;
     }
 
     /// The name that the client gave itself.
-    pub(crate) fn name(&self) -> Vec<u8> {
+    pub fn name(&self) -> Vec<u8> {
         self.profile.lock().name.clone()
     }
 
@@ -469,27 +469,27 @@ impl Client {
     }
 
     /// Sets the generation in which the connection was accepted, unless it has one. Returns the one that it has.
-    pub(crate) fn belongs_to(&self, generation: ClientGeneration) -> ClientGeneration {
+    pub fn belongs_to(&self, generation: ClientGeneration) -> ClientGeneration {
         *self.generation.get_or_init(|| generation)
     }
 
-    pub(crate) fn generation(&self) -> Option<ClientGeneration> {
+    pub fn generation(&self) -> Option<ClientGeneration> {
         self.generation.get().copied()
     }
 
     /// Ends the connection at once.
-    pub(crate) fn kill(&self) {
+    pub fn kill(&self) {
         self.killed.store(true, Ordering::Release);
         self.wakeup.notify_one();
     }
 
     /// Whether the connection has to end at once.
-    pub(crate) fn is_killed(&self) -> bool {
+    pub fn is_killed(&self) -> bool {
         self.killed.load(Ordering::Acquire)
     }
 
     /// Ends the client's wait; `false` when it does not wait.
-    pub(crate) fn unblock(&self, how: Unblock) -> bool {
+    pub fn unblock(&self, how: Unblock) -> bool {
         if !self.meters.waits.swap(false, Ordering::AcqRel) {
             return false;
         }
@@ -512,17 +512,17 @@ impl Client {
     }
 
     /// Wakes the connection's task, because state that it shares with others has changed.
-    pub(crate) fn notify(&self) {
+    pub fn notify(&self) {
         self.wakeup.notify_one();
     }
 
     /// Waits until [`Client::notify`] or a similar call wakes the connection.
-    pub(crate) async fn notified(&self) {
+    pub async fn notified(&self) {
         self.wakeup.notified().await;
     }
 
     /// Notes that the client sent bytes or took replies.
-    pub(crate) fn record_active(&self, now: Instant) {
+    pub fn record_active(&self, now: Instant) {
         self.meters.active_ms.store(self.age_ms(now), Ordering::Relaxed);
     }
 
@@ -542,7 +542,7 @@ impl Client {
     }
 
     /// Notes that the bytes which the client sent last had this number of commands on data.
-    pub(crate) fn record_uses(&self, uses: u64) {
+    pub fn record_uses(&self, uses: u64) {
         let meters = &self.meters;
         meters.uses.store(meters.uses.load(Ordering::Relaxed) + uses, Ordering::Relaxed);
         meters.used_ms.store(meters.active_ms.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -558,7 +558,7 @@ impl Client {
     }
 
     /// Whether the connection is busy, only listens, or is unused.
-    pub(crate) fn activity(&self, now: Instant) -> Activity {
+    pub fn activity(&self, now: Instant) -> Activity {
         let [uses, used_ms, heard_ms] = [&self.meters.uses, &self.meters.used_ms, &self.meters.heard_ms]
             .map(|meter| meter.load(Ordering::Relaxed));
         let age_ms = self.age_ms(now);
@@ -571,7 +571,7 @@ impl Client {
     }
 
     /// How long the client has been idle.
-    pub(crate) fn idle(&self, now: Instant) -> Duration {
+    pub fn idle(&self, now: Instant) -> Duration {
         let active = Duration::from_millis(self.meters.active_ms.load(Ordering::Relaxed));
         now.saturating_duration_since(self.created).saturating_sub(active)
     }
@@ -589,7 +589,7 @@ impl Client {
     }
 
     /// Whether the client is held, or waits in a blocking command.
-    pub(crate) fn is_blocked(&self) -> bool {
+    pub fn is_blocked(&self) -> bool {
         self.meters.blocked.load(Ordering::Relaxed)
     }
 
@@ -598,7 +598,7 @@ impl Client {
     }
 
     /// The line of CLIENT LIST and CLIENT INFO, without a line break. The fields of Redis come first, in their order.
-    pub(crate) fn describe(&self, now: Instant) -> String {
+    pub fn describe(&self, now: Instant) -> String {
         /// Size of Redis's static reply buffer; further replies go to a list.
         const STATIC_REPLY_BYTES: usize = 16 * 1024;
         /// Approximate memory of a connection without its buffers.

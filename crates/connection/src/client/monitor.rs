@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Bytes that may wait in the outbox of a monitor.
-pub(crate) const OUTBOX_BYTES: usize = 4 * 1024 * 1024;
+pub const OUTBOX_BYTES: usize = 4 * 1024 * 1024;
 
 /// Lines that wait to be sent to one monitor, and messages for one subscriber.
 #[derive(Debug, Default)]
@@ -63,21 +63,21 @@ impl Outbox {
 
 /// The monitors of a port.
 #[derive(Debug, Default)]
-pub(crate) struct Monitors {
+pub struct Monitors {
     count: AtomicUsize,
     live: Mutex<Vec<Arc<Client>>>,
 }
 
 impl Monitors {
     /// Adds a monitor.
-    pub(crate) fn enter(&self, client: &Arc<Client>) {
+    pub fn enter(&self, client: &Arc<Client>) {
         let mut live = self.live.lock();
         live.push(Arc::clone(client));
         self.count.store(live.len(), Ordering::Release);
     }
 
     /// Removes a monitor.
-    pub(crate) fn leave(&self, client: &Client) {
+    pub fn leave(&self, client: &Client) {
         if self.is_empty() {
             return;
         }
@@ -87,12 +87,12 @@ impl Monitors {
     }
 
     /// Whether there are no monitors.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
     /// Adds [lines](line) to all outboxes. Returns how many monitors were too slow and are disconnected.
-    pub(crate) fn notify(&self, lines: &[u8]) -> u64 {
+    pub fn notify(&self, lines: &[u8]) -> u64 {
         let mut cut = 0;
         for monitor in self.live.lock().iter() {
             if monitor.outbox.push(lines, OUTBOX_BYTES) {

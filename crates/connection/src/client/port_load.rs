@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct PortLoad {
     /// Tells ports with the same address apart.
-    pub(crate) id: u32,
+    pub id: u32,
     /// Includes those that the list omits, such as the connections of proxies and of clients before their login.
-    pub(crate) connections: u32,
+    pub connections: u32,
     /// Given the limit on open files.
-    pub(crate) maxclients: u32,
+    pub maxclients: u32,
     /// The quotas are 0 if they are off.
     pub(crate) per_name: u32,
     pub(crate) per_address: u32,

@@ -25,12 +25,12 @@ const ANSWER_BYTES: usize = 8 << 20;
 const QUERY_BYTES: usize = 64 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ProxyQuestion {
+pub struct ProxyQuestion {
     query: ClientQuery,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ProxyAnswer {
+pub struct ProxyAnswer {
     token: u64,
     lines: Vec<String>,
     /// Proxies before version 0.4 omit it.
@@ -51,7 +51,7 @@ impl ProxyAnswer {
 
 /// The proxies that are connected to a server. In a proxy: the queries that it has run.
 #[derive(Debug, Default)]
-pub(crate) struct Proxies {
+pub struct Proxies {
     registered: Mutex<Vec<Weak<Proxy>>>,
     /// The tokens and users of the last queries with an effect.
     executed: Mutex<VecDeque<(u64, Vec<u8>)>>,
@@ -74,10 +74,10 @@ struct Pending {
 
 /// The registration of one proxy for one user. Dropping it unregisters the proxy.
 #[derive(Debug)]
-pub(crate) struct ProxyHandle(Arc<Proxy>);
+pub struct ProxyHandle(Arc<Proxy>);
 
 impl Proxies {
-    pub(crate) fn register(&self, connection: &Arc<Client>) -> ProxyHandle {
+    pub fn register(&self, connection: &Arc<Client>) -> ProxyHandle {
         let proxy = Arc::new(Proxy {
             connection: Arc::clone(connection),
             pending: Mutex::default(),
@@ -91,7 +91,7 @@ impl Proxies {
     }
 
     /// Runs a query on all registered proxies.
-    pub(crate) async fn ask(&self, query: &ClientQuery) -> ClientLines {
+    pub async fn ask(&self, query: &ClientQuery) -> ClientLines {
         let query = Arc::new(query.clone());
         let proxies: Vec<_> = self.registered.lock().iter().filter_map(Weak::upgrade).collect();
         let mut answers: FuturesUnordered<_> = proxies.iter().map(|proxy| proxy.ask(&query)).collect();
@@ -109,7 +109,7 @@ impl Proxies {
     }
 
     /// In a proxy: runs a server's question on the clients of one user.
-    pub(crate) fn answer(&self, clients: &Clients, user: &[u8], question: &ProxyQuestion) -> ProxyAnswer {
+    pub fn answer(&self, clients: &Clients, user: &[u8], question: &ProxyQuestion) -> ProxyAnswer {
         let query = &question.query;
         if query.action != ClientAction::List {
             let key = (query.token, user.to_vec());
@@ -152,7 +152,7 @@ impl Proxy {
 
 impl ProxyHandle {
     /// Waits for a question that somebody still awaits. Cancel-safe.
-    pub(crate) async fn next_question(&self) -> ProxyQuestion {
+    pub async fn next_question(&self) -> ProxyQuestion {
         self.0.is_overdue.set(false);
         loop {
             let unsent =
@@ -166,7 +166,7 @@ impl ProxyHandle {
     }
 
     /// Passes an answer to its query. Invalid lines and unrequested answers are dropped.
-    pub(crate) fn answer(&self, answer: ProxyAnswer) {
+    pub fn answer(&self, answer: ProxyAnswer) {
         let Some(pending) = self.0.pending.lock().remove(&answer.token) else { return };
         let template = self.0.connection.describe(clock::now());
         let mut lines = bounded(answer.lines).filter_map(|line| sanitize(&line, &template)).collect();

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Lines of CLIENT LIST by client ID, without line breaks.
-pub(crate) type ClientLines = BTreeMap<u64, String>;
+pub type ClientLines = BTreeMap<u64, String>;
 
 /// An action on all clients that match a filter.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ClientQuery {
+pub struct ClientQuery {
     /// Random. A proxy receives a query from several servers, and must act only once.
     pub(super) token: u64,
     pub(crate) action: ClientAction,
@@ -19,7 +19,7 @@ pub(crate) struct ClientQuery {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum ClientAction {
+pub enum ClientAction {
     List,
     Kill,
     Unblock(Unblock),
@@ -28,24 +28,24 @@ pub(crate) enum ClientAction {
 /// Selects clients. The default matches all.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ClientFilter {
-    pub(crate) addr: Option<Vec<u8>>,
-    pub(crate) laddr: Option<Vec<u8>>,
-    pub(crate) user: Option<Vec<u8>>,
-    pub(crate) ids: Option<BTreeSet<u64>>,
-    pub(crate) kind: Option<ClientType>,
+pub struct ClientFilter {
+    pub addr: Option<Vec<u8>>,
+    pub laddr: Option<Vec<u8>>,
+    pub user: Option<Vec<u8>>,
+    pub ids: Option<BTreeSet<u64>>,
+    pub kind: Option<ClientType>,
     /// Only the clients of proxies. Servers before version 0.4 ignore this.
-    pub(crate) is_proxied: bool,
-    pub(crate) min_age_s: u64,
+    pub is_proxied: bool,
+    pub min_age_s: u64,
     /// IDs that never match.
-    pub(crate) except: Vec<u64>,
+    pub except: Vec<u64>,
     /// The proxy through which a user kills its own clients. Its connections carry the command.
-    pub(crate) own_proxy: Option<std::net::IpAddr>,
+    pub own_proxy: Option<std::net::IpAddr>,
 }
 
 /// The argument of TYPE.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum ClientType {
+pub enum ClientType {
     Normal,
     Subscriber,
     /// Matches nothing, because replicas do not connect to client ports.
@@ -57,11 +57,11 @@ pub(crate) enum ClientType {
 }
 
 impl ClientFilter {
-    pub(crate) fn by_id(id: u64) -> ClientFilter {
+    pub fn by_id(id: u64) -> ClientFilter {
         ClientFilter { ids: Some([id].into()), ..ClientFilter::default() }
     }
 
-    pub(crate) fn matches(&self, client: &Client) -> bool {
+    pub fn matches(&self, client: &Client) -> bool {
         let has_type = |kind| match kind {
             ClientType::Normal => !client.is_subscriber(),
             ClientType::Subscriber => client.is_subscriber(),
@@ -81,7 +81,7 @@ impl ClientFilter {
 }
 
 impl ClientQuery {
-    pub(crate) fn new(action: ClientAction, filter: ClientFilter) -> ClientQuery {
+    pub fn new(action: ClientAction, filter: ClientFilter) -> ClientQuery {
         ClientQuery { token: rand::random(), action, filter }
     }
 
@@ -89,7 +89,7 @@ impl ClientQuery {
     ///
     /// A proxy's own connections count only if the filter names them, because its clients stand for them.
     /// Killing a user's connections closes them too: any client can claim to be a proxy.
-    pub(crate) fn run(&self, clients: impl IntoIterator<Item = Arc<Client>>) -> ClientLines {
+    pub fn run(&self, clients: impl IntoIterator<Item = Arc<Client>>) -> ClientLines {
         let filter = &self.filter;
         let names_them =
             filter.ids.is_some() || filter.addr.is_some() || filter.kind == Some(ClientType::Proxy);

@@ -1,10 +1,9 @@
 //! Replies that come later: a command that takes time is one function, which returns the future reply.
 
 use super::{Answer, Next};
-use crate::client::auth::Author;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kvorum_node::Node;
+use kvorum_keyspace::Outcome;
 use kvorum_resp::RespSink;
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
@@ -13,41 +12,41 @@ use tokio::sync::oneshot;
 pub(crate) const UNBLOCKED: &[u8] = b"UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /// Writes one reply.
-pub(crate) type Reply = Box<dyn FnOnce(&mut RespSink) + Send>;
+pub type Reply = Box<dyn FnOnce(&mut RespSink) + Send>;
 
 /// A reply that comes later. The connection runs later requests meanwhile; their replies wait for this one.
-pub(crate) struct DeferredReply {
-    pub(super) reply: BoxFuture<'static, Reply>,
+pub struct DeferredReply {
+    pub reply: BoxFuture<'static, Reply>,
     /// The reply after CLIENT UNBLOCK; `None` when that command does not reach this one.
-    pub(super) on_unblock: Option<BoxFuture<'static, Reply>>,
+    pub on_unblock: Option<BoxFuture<'static, Reply>>,
     /// Takes the news of a CLIENT UNBLOCK, and whether the client wants an error. The reply then comes as before.
-    pub(super) unblock: Option<oneshot::Sender<bool>>,
+    pub unblock: Option<oneshot::Sender<bool>>,
     /// The wait is over as soon as the client has disconnected, because it has no effect.
-    pub(crate) ends_with_client: bool,
+    pub ends_with_client: bool,
     /// No request behind this one runs before the reply is there.
-    pub(crate) is_last: bool,
+    pub is_last: bool,
     /// The command waits for a key: the time does not count in the statistics.
-    pub(crate) is_idle: bool,
+    pub is_idle: bool,
     /// The command runs until the reply is there. So the whole time counts in the statistics and in the slow log.
-    pub(crate) is_busy: bool,
+    pub is_busy: bool,
     /// The work goes on without the wait, and the reply is OK in any case. So a script need not wait.
-    pub(crate) is_optional: bool,
+    pub is_optional: bool,
     /// The reply to a message that a proxy has queued.
-    pub(crate) is_publication: bool,
+    pub is_publication: bool,
     /// The command changes the cluster once it is polled, and its reply says whether it has.
-    pub(super) changes_cluster: bool,
-    /// The command starts only after [`Author::confirm`].
-    pub(super) confirms_author: bool,
+    pub changes_cluster: bool,
+    /// The command starts only if the cluster's current users still allow it.
+    pub confirms_author: bool,
     /// The command counts in the statistics of a leader's data port, and not in those of this port.
-    pub(crate) is_counted_by_leader: bool,
+    pub is_counted_by_leader: bool,
     /// The reply comes from other servers. EXEC waits for it.
-    pub(crate) is_remote: bool,
+    pub is_remote: bool,
     /// EXEC waits for it, although it is local.
-    pub(super) delays_exec: bool,
+    pub delays_exec: bool,
 }
 
 impl DeferredReply {
-    pub(crate) fn new(reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
+    pub fn new(reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
         DeferredReply {
             reply: reply.boxed(),
             on_unblock: None,
@@ -82,12 +81,12 @@ impl DeferredReply {
     }
 
     /// A reply from other servers. The command starts when it is polled, and later ones wait for it.
-    pub(crate) fn remote(reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
+    pub fn remote(reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
         DeferredReply { is_remote: true, ..DeferredReply::new(reply).before_next() }
     }
 
     /// The reply to a change of the cluster's settings or users. Nothing behind it runs before.
-    pub(crate) fn of_change(reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
+    pub fn of_change(reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
         DeferredReply {
             changes_cluster: true,
             confirms_author: true,
@@ -95,11 +94,11 @@ impl DeferredReply {
         }
     }
 
-    /// Runs the command only if the cluster's current users still allow it.
-    pub(super) fn after_confirming(self, author: Author, node: Node) -> DeferredReply {
+    /// Runs the command only if `confirmation` succeeds.
+    pub fn after(self, confirmation: impl Future<Output = Outcome> + Send + 'static) -> DeferredReply {
         let work = self.reply;
         let confirmed = async move {
-            match author.confirm(&node).await {
+            match confirmation.await {
                 Ok(()) => work.await,
                 Err(error) => reply(move |out| kvorum_keyspace::Sink::error(out, error.text())),
             }
@@ -108,22 +107,22 @@ impl DeferredReply {
     }
 
     /// The next request waits for this reply.
-    pub(crate) fn before_next(self) -> DeferredReply {
+    pub fn before_next(self) -> DeferredReply {
         DeferredReply { is_last: true, ..self }
     }
 
     /// CLIENT UNBLOCK ends the wait, with this reply unless the client asks for an error.
-    pub(crate) fn unblocked_with(self, reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
+    pub fn unblocked_with(self, reply: impl Future<Output = Reply> + Send + 'static) -> DeferredReply {
         DeferredReply { on_unblock: Some(reply.boxed()), ..self }
     }
 
     /// Whether CLIENT UNBLOCK can end the wait.
-    pub(crate) fn can_be_unblocked(&self) -> bool {
+    pub fn can_be_unblocked(&self) -> bool {
         self.on_unblock.is_some() || self.unblock.is_some()
     }
 
     /// CLIENT UNBLOCK: ends the wait as if its time were over, or with an error.
-    pub(crate) fn unblock(&mut self, with_error: bool) {
+    pub fn unblock(&mut self, with_error: bool) {
         if let Some(unblock) = self.unblock.take() {
             let _ = unblock.send(with_error);
         }
@@ -137,17 +136,17 @@ impl DeferredReply {
         };
     }
 
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Reply> {
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Reply> {
         self.reply.poll_unpin(cx)
     }
 
     /// The answer of a command whose reply is this one.
-    pub(crate) fn answer(self) -> Answer {
+    pub fn answer(self) -> Answer {
         Ok(Next::Later(Box::new(self)))
     }
 }
 
 /// A reply as a value, from the function that writes it.
-pub(crate) fn reply(write: impl FnOnce(&mut RespSink) + Send + 'static) -> Reply {
+pub fn reply(write: impl FnOnce(&mut RespSink) + Send + 'static) -> Reply {
     Box::new(write)
 }

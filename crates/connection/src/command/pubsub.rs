@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::{KeySpec, key, keys};
 use kvorum_keyspace::{Args, Command, Error, Flags, Run, Sink, slot_of};
-use kvorum_node::Publication;
+use kvorum_replica::Publication;
 use kvorum_resp::RespSink;
 
 const CHANNEL: &[KeySpec] = &[key(1, "not_key")];
@@ -123,7 +123,7 @@ pub(crate) fn not_for_subscribers(command: &Command) -> Error {
 }
 
 /// The message of PUBLISH or SPUBLISH.
-pub(super) fn publication(command: &Command, args: Args<'_>) -> Publication {
+pub fn publication(command: &Command, args: Args<'_>) -> Publication {
     let bytes = Bytes::copy_from_slice;
     Publication {
         channel: bytes(args[1]),

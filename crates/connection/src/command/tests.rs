@@ -93,7 +93,7 @@ fn documented() -> String {
 
 #[test]
 fn the_documentation_lists_the_commands_of_the_table() {
-    const BEGIN: &str = "<!-- From the command table. UPDATE_DOCS=1 cargo test -p kvorum-frontend documentation_lists -->\n\n";
+    const BEGIN: &str = "<!-- From the command table. UPDATE_DOCS=1 cargo test -p kvorum-connection documentation_lists -->\n\n";
     const END: &str = "<!-- End of the commands -->";
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/commands.md");
     let text = std::fs::read_to_string(&path).unwrap();
@@ -138,10 +138,21 @@ fn each_command_of_others_exists_or_has_a_reason() {
 fn no_code_compares_the_name_of_a_command() {
     // Tables that find a function or a counter by a name, and the frozen costs of scripts.
     let allowed = ["sentinel/session.rs", "monitoring/src/metrics.rs", "replay/script.rs"];
-    let mut pending: Vec<_> =
-        ["keyspace", "cluster", "node", "resp", "config", "frontend", "monitoring", "server"]
-            .map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"))
-            .into();
+    let mut pending: Vec<_> = [
+        "keyspace",
+        "cluster",
+        "node",
+        "resp",
+        "replica",
+        "config",
+        "connection",
+        "frontend",
+        "proxy",
+        "monitoring",
+        "server",
+    ]
+    .map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"))
+    .into();
     let (mut files, mut found) = (0, Vec::new());
     while let Some(path) = pending.pop() {
         if path.file_stem().is_some_and(|stem| stem == "tests" || stem == "testing") {

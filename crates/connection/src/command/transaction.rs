@@ -7,9 +7,9 @@
 
 use super::{Answer, Call, DONE, DeferredReply, Next, at_once, lookup, reply, selects_database, serve};
 use crate::acl::Context;
+use crate::command::role::relay::RunContext;
 use crate::command::session::Multi;
 use crate::executor::{Announcement, audit};
-use crate::port::upstream::RunContext;
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{PortStats, Tally, clock, count_error};
 use futures::FutureExt;
@@ -39,7 +39,7 @@ const NESTED: Error = Error::new("ERR MULTI calls can not be nested");
 pub(super) const WATCH_INSIDE: Error = Error::new("ERR WATCH inside MULTI is not allowed");
 const ABORTED: Error = Error::new("EXECABORT Transaction discarded because of previous errors.");
 /// The reply to a command that cannot answer at once.
-pub(crate) const NOT_INSIDE_MULTI: Error = Error::new("ERR Command not allowed inside a transaction");
+pub const NOT_INSIDE_MULTI: Error = Error::new("ERR Command not allowed inside a transaction");
 
 const TOO_LARGE: &[u8] = b"OOM the reply exceeds the output buffer limit; the transaction was interrupted";
 const BESIDE_DATA: Error = Error::new(
@@ -73,7 +73,7 @@ fn exec(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         return Err(ABORTED);
     }
     multi.note_spelling(args[0]);
-    if !multi.spellings.is_empty() && !session.role.sends_spellings(context, &session.client) {
+    if !multi.spellings.is_empty() && !session.reach.sends_spellings(context, &session.client) {
         multi.spellings.clear();
     }
     watches.forget_rejected(|is_used| {
@@ -85,7 +85,7 @@ fn exec(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
         out.null_array();
         return DONE;
     };
-    if session.role.checks_slots() {
+    if session.reach.checks_slots() {
         if watched.iter().any(|watched| watched.db != session.client.db()) {
             session.reject_queued_selects(&multi, context.port);
             return Err(discarded(&other_database("EXEC with keys watched in another database")));
@@ -103,7 +103,7 @@ fn exec(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     watched.iter().for_each(|watched| transaction.watch(watched));
     let needs_data = !watched.is_empty() || multi.uses_data();
     let protocol = session.client.protocol();
-    session.replies_are_logged = session.role.logs_replies_of(&multi);
+    session.replies_are_logged = session.reach.logs_replies_of(&multi);
     session.run_context = if needs_data { RunContext::BesideData } else { RunContext::Transaction };
     // The executor knows only the user at the end of the transaction, and would blame it for all commands.
     let is_audited = multi.commands.iter().any(|(command, _)| command.flags.has(Flags::NO_AUTH));
@@ -243,9 +243,9 @@ pub(super) fn settle(next: Answer, needs_data: bool, out: &mut RespSink) -> Opti
 }
 
 /// A transaction whose commands without keys have started.
-pub(crate) struct Prepared {
+pub struct Prepared {
     /// The protocol in which the shard begins its reply.
-    pub(crate) protocol: Protocol,
+    pub protocol: Protocol,
     /// Whether the audit log has its commands already.
     pub(crate) is_audited: bool,
     /// Has only the watched keys so far.
@@ -290,7 +290,7 @@ impl Prepared {
     }
 
     /// No reply may be pending.
-    pub(crate) fn into_transaction(self) -> Transaction {
+    pub fn into_transaction(self) -> Transaction {
         let mut transaction = self.transaction;
         for ((command, args), part) in self.multi.commands.into_iter().zip(self.parts) {
             let args: ArgVec<'_> = args.iter().map(Vec::as_slice).collect();

@@ -12,9 +12,9 @@ use super::*;
 use tokio::time::{Sleep, sleep};
 
 /// How long a connection waits for a pause in its input.
-pub(super) const QUIET_TIMEOUT: Duration = Duration::from_secs(1);
+pub const QUIET_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an open transaction may take. `deploy/haproxy/haproxy.cfg` has to wait longer than this.
-pub(super) const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(3);
+pub const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state of a connection whose port closes, while it still takes requests.
 pub(super) struct Closing {

@@ -18,23 +18,20 @@
 //! - After a stall of the process, the connection ends at once, and nothing more runs ([`kvorum_endpoint::StallGuard`]).
 //! - When the port closes, the connection ends between transactions, and after its last reply (`drain`).
 //!
-//! Command semantics, routing and the client's settings belong to the keyspace, the `role` and the session.
+//! Command semantics, routing and the client's settings belong to the keyspace, the [`Role`] and the session.
 
-pub(crate) mod accept;
+pub mod accept;
 mod batch;
-mod drain;
+pub mod drain;
 mod pipeline;
+mod reach;
 mod request;
 mod retries;
-mod role;
 mod rounds;
-pub(crate) mod takeover;
-pub(crate) mod transport;
+mod takeover;
+pub mod transport;
 
-#[cfg(test)]
-mod tests;
-
-use self::accept::listener::{self, Registration};
+use self::accept::listener::{self};
 use self::batch::interleaved::Interleaved;
 use self::batch::{BatchOptions, Observer, Running, Work};
 use self::drain::Closing;
@@ -44,7 +41,11 @@ use self::rounds::Uplink;
 use self::transport::arrivals::Arrivals;
 use self::transport::socket::Socket;
 use self::transport::wire::{self, Wire};
+use crate::acl::Login;
+use crate::client::auth::login;
 use crate::client::{Client, Unblock};
+use crate::command::role::Role;
+use crate::command::role::relay::ListenChange;
 use crate::command::session::{Action, Session, Transfer};
 use crate::command::{DeferredReply, Next, Prepared, Timing};
 use crate::executor::CommandRuns;
@@ -54,14 +55,13 @@ use crate::limits::turns::ReceiveTurn;
 use crate::port::backend::{Backend, Failure};
 use crate::port::outcome::BatchOutcome;
 use crate::port::state::PortState;
-use crate::port::upstream::ListenChange;
 use crate::port::{OpenPort, PortContext};
 use crate::route::{self, Decision, Destination};
 use crate::stats::slowlog::SlowCommand;
 use crate::stats::{Tally, clock, count_error};
 use kvorum_cluster::{ExpectedRole, Mode, View};
 use kvorum_keyspace::{Args, Command, Flags, Run, Sink};
-use kvorum_node::{Batch, ReplySink};
+use kvorum_replica::{Batch, ReplySink};
 use kvorum_resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use smallvec::SmallVec;
 use std::future::poll_fn;
@@ -92,7 +92,7 @@ fn context<'a, R: Backend>(shared: &'a PortState<R>, replica: &'a Option<Arc<R>>
 }
 
 /// A connection and the requests that it works on.
-struct Connection<R, S> {
+pub struct Connection<R, S> {
     shared: Arc<PortState<R>>,
     /// The replica behind the port, as of this turn.
     replica: Option<Arc<R>>,
@@ -152,23 +152,69 @@ struct Connection<R, S> {
     publishes: bool,
 }
 
-/// Serves one client until it leaves, is disconnected, or the port closes.
-pub(crate) async fn serve<R: Backend>(shared: Arc<PortState<R>>, stream: impl Socket, client: Arc<Client>) {
-    let _registration = Registration(&shared.port, &client);
-    let mut connection = Connection::new(&shared, stream, &client);
-    if let Some(to) = connection.serve().await {
-        Box::pin(connection.transfer(to)).await;
+/// Serves one client until it leaves, is disconnected, or the port closes. The caller holds its [`Registration`].
+/// Returns the socket if a command has asked to pass it on.
+pub async fn serve<R: Backend, S: Socket>(
+    shared: &Arc<PortState<R>>,
+    stream: S,
+    client: &Arc<Client>,
+    role: Arc<dyn Role>,
+) -> Option<Box<Handover<S>>> {
+    let mut connection = Connection::new(shared, stream, client, role);
+    let to = connection.serve().await?;
+    let Connection { wire, decoder, session, .. } = connection;
+    Some(Box::new(Handover {
+        to,
+        socket: wire.into_socket(),
+        decoder,
+        is_authenticated: session.authenticated,
+    }))
+}
+
+/// The socket of a finished connection whose replies are written, with the requests that it has not handled.
+pub struct Handover<S> {
+    pub to: Transfer,
+    pub socket: S,
+    pub decoder: RequestDecoder,
+    is_authenticated: bool,
+}
+
+impl<S: Socket> Handover<S> {
+    /// Confirms the transfer with OK, and serves the socket on another port, whose `client` takes this login.
+    pub fn resume<R: Backend>(
+        self,
+        shared: &Arc<PortState<R>>,
+        client: &Arc<Client>,
+        login: Login,
+        role: Arc<dyn Role>,
+    ) -> impl Future<Output = ()> + use<R, S> {
+        let mut connection = Connection::new(shared, self.socket, client, role);
+        connection.session.authenticated = self.is_authenticated;
+        client.set_login(login);
+        // The user may have changed while its login was copied.
+        login::review(&shared.port.server.users, client);
+        connection.decoder = self.decoder;
+        connection.wants_bytes = false;
+        connection.out.ok();
+        async move {
+            connection.serve().await;
+        }
     }
 }
 
 impl<R: Backend, S: Socket> Connection<R, S> {
-    fn new(shared: &Arc<PortState<R>>, stream: S, client: &Arc<Client>) -> Connection<R, S> {
+    fn new(
+        shared: &Arc<PortState<R>>,
+        stream: S,
+        client: &Arc<Client>,
+        role: Arc<dyn Role>,
+    ) -> Connection<R, S> {
         let now = clock::now();
         if shared.port.defers_admission() {
             client.awaits_admission.set(true);
         }
         let mut connection = Connection {
-            session: Session::new(Arc::clone(client), &shared.port),
+            session: Session::new(Arc::clone(client), &shared.port, role),
             replica: shared.replica(),
             permit: ThrottlePermit::new(&shared.port.throttle),
             shared: Arc::clone(shared),
@@ -202,7 +248,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             receive_turn: None,
             publishes: false,
         };
-        connection.enter_role();
+        connection.record_first_role();
         connection.requests.against(&connection.shared.port.server.allowance);
         connection.client.outbox.limit(&connection.shared.port.server.allowance);
         connection
@@ -273,8 +319,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 if let Some(request) = self.session.debugging.due.take() {
                     Box::pin(self.debug(*request)).await?;
                 }
-                if self.session.export.is_due {
-                    Box::pin(self.export()).await?;
+                if let Some(pieces) = self.session.export_pieces.take() {
+                    Box::pin(self.export(pieces)).await?;
                 }
                 // The connection takes no more messages, and CLIENT TRACKING tells those who redirect theirs to it.
                 client.kill();
@@ -470,7 +516,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if self.client.has_unannounced.is_on() {
             self.client.has_unannounced.set(false);
             Box::pin(self.shared.port.server.channels.announcements.flushed()).await;
-            Box::pin(self.listen_upstream(ListenChange::Confirm)).await;
+            if let Some(relay) = self.session.role.relay() {
+                _ = relay.listen(ListenChange::Confirm).await;
+            }
         }
     }
 

@@ -9,12 +9,7 @@ use std::time::Instant;
 
 /// Records the first `commands`, as far as they have a reply in `out`, and completes the replies of those whose slot
 /// has moved. Only one server may do that for a command, because an endpoint's INFO adds up their statistics.
-pub(crate) fn account(
-    caller: &impl BatchCaller,
-    commands: &CommandRuns,
-    out: &mut BatchOutcome,
-    times: BatchTimes,
-) {
+pub fn account(caller: &impl BatchCaller, commands: &CommandRuns, out: &mut BatchOutcome, times: BatchTimes) {
     let port = caller.port();
     if out.has_unserved() && !out.is_cut() {
         out.resolve_unserved(|slot| caller.redirection(slot));
@@ -60,15 +55,15 @@ pub(crate) fn account(
 
 /// The times from which the latency and the duration of a batch count.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BatchTimes {
+pub struct BatchTimes {
     /// When its first request reached this server.
-    pub(crate) arrived: Instant,
-    pub(crate) started: Instant,
+    pub arrived: Instant,
+    pub started: Instant,
 }
 
 impl BatchTimes {
     /// For a batch that starts as it arrives, and for a command whose wait must not count as its duration.
-    pub(crate) fn now() -> BatchTimes {
+    pub fn now() -> BatchTimes {
         let now = clock::now();
         BatchTimes { arrived: now, started: now }
     }
@@ -77,14 +72,14 @@ impl BatchTimes {
 /// The commands of a batch, each with the number of times it is repeated in a row. Unlike the batch, they stay
 /// with the caller while the log has the writes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct CommandRuns(SmallVec<(&'static Command, usize), 4>);
+pub struct CommandRuns(SmallVec<(&'static Command, usize), 4>);
 
 impl CommandRuns {
-    pub(crate) fn of(command: &'static Command) -> CommandRuns {
+    pub fn of(command: &'static Command) -> CommandRuns {
         CommandRuns(SmallVec::inline([(command, 1)]))
     }
 
-    pub(crate) fn push(&mut self, command: &'static Command) {
+    pub fn push(&mut self, command: &'static Command) {
         match self.0.last_mut() {
             Some((last, times)) if std::ptr::eq(*last, command) => *times += 1,
             _ => self.0.push((command, 1)),
@@ -92,16 +87,16 @@ impl CommandRuns {
     }
 
     /// Each command with the number of times it is repeated.
-    pub(crate) fn runs(&self) -> std::iter::Copied<std::slice::Iter<'_, (&'static Command, usize)>> {
+    pub fn runs(&self) -> std::iter::Copied<std::slice::Iter<'_, (&'static Command, usize)>> {
         self.0.iter().copied()
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.0.iter().map(|(_, times)| times).sum()
     }
 
     /// Keeps the first `n` commands.
-    pub(crate) fn truncate(&mut self, mut n: usize) {
+    pub fn truncate(&mut self, mut n: usize) {
         self.0.retain_mut(|(_, times)| {
             *times = n.min(*times);
             n -= *times;
@@ -115,7 +110,7 @@ impl CommandRuns {
     }
 
     /// The `n`-th command.
-    pub(crate) fn get(&self, mut n: usize) -> Option<&'static Command> {
+    pub fn get(&self, mut n: usize) -> Option<&'static Command> {
         for &(command, times) in &self.0 {
             if n < times {
                 return Some(command);

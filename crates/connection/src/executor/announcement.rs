@@ -14,15 +14,15 @@ use std::sync::Arc;
 
 /// Who has to learn of some commands.
 #[derive(Clone, Copy)]
-pub(crate) struct Announcement<'a> {
+pub struct Announcement<'a> {
     pub(crate) tracker: Option<ReadTracker<'a>>,
     /// The monitors, and the client's address that they see.
-    pub(crate) monitors: Option<(MonitorAudience, SocketAddr)>,
+    pub monitors: Option<(MonitorAudience, SocketAddr)>,
 }
 
 /// What remembers the keys that a client reads.
 #[derive(Clone, Copy)]
-pub(crate) enum ReadTracker<'a> {
+pub enum ReadTracker<'a> {
     /// The table of the client's own port. `after_caching` says that CLIENT CACHING applies.
     Table { client: &'a Client, after_caching: bool },
     /// The feed of the link to the client's endpoint.
@@ -31,7 +31,7 @@ pub(crate) enum ReadTracker<'a> {
 
 /// Whose monitors see a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum MonitorAudience {
+pub enum MonitorAudience {
     Port,
     PortAndEndpoints,
 }

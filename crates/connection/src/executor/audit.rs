@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::stats::slowlog::is_secret;
 use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{Args, Command, Flags};
-use kvorum_node::Batch;
+use kvorum_replica::Batch;
 use std::sync::Arc;
 use tracing::info;
 
@@ -15,7 +15,7 @@ const ARGUMENT_BYTES: usize = 128;
 
 /// Logs a command that is about to run, if it is such an act. Passwords are left out.
 #[inline]
-pub(crate) fn audit(client: &Client, command: &Command, args: Args<'_>) {
+pub fn audit(client: &Client, command: &Command, args: Args<'_>) {
     if is_audited(command) {
         log(client, command, args);
     }
@@ -23,7 +23,7 @@ pub(crate) fn audit(client: &Client, command: &Command, args: Args<'_>) {
 
 /// Whether [`audit_batch`] has to look at a batch with these commands.
 #[inline]
-pub(crate) fn may_be_audited(commands: &CommandRuns) -> bool {
+pub fn may_be_audited(commands: &CommandRuns) -> bool {
     commands.runs().any(|(command, _)| command.transaction || is_audited(command))
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn audit_batch(client: impl Fn() -> Arc<Client>, batch: &Batch) {
 }
 
 #[inline]
-pub(crate) fn is_audited(command: &Command) -> bool {
+pub fn is_audited(command: &Command) -> bool {
     let flags = command.flags;
     flags.has(Flags::AUDITED) || flags.has(Flags::ADMIN) && !flags.has(Flags::INSPECTS)
 }

@@ -30,7 +30,7 @@ const REMEMBERED_ADDRESSES: usize = 1024;
 
 /// Limits on connections, in addition to `maxclients`.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Rules {
+pub struct Rules {
     /// Connections from one address.
     pub(crate) per_address: Quota,
     /// Connections with one client name.
@@ -46,12 +46,12 @@ pub(crate) struct Rules {
     /// New connections per second; 0 for no limit.
     pub(crate) accept_rate: u64,
     /// New connections from one address per second; 0 for no limit.
-    pub(crate) accept_rate_per_address: u64,
+    pub accept_rate_per_address: u64,
 }
 
 impl Rules {
     /// The rules that the current settings give.
-    pub(crate) fn of(settings: &Settings) -> Rules {
+    pub fn of(settings: &Settings) -> Rules {
         Rules {
             per_address: settings.maxclients_per_address.get(),
             per_name: settings.maxclients_per_name.get(),
@@ -92,8 +92,8 @@ impl Default for Rules {
 
 /// How many connections a port can have.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Capacity {
-    pub(crate) maxclients: u64,
+pub struct Capacity {
+    pub maxclients: u64,
     /// Files that the clients of all ports may still open, the one of this connection included.
     pub(crate) free_files: u64,
 }
@@ -138,7 +138,7 @@ impl FairReserve {
 
 /// Why a client is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     /// `maxclients` is reached.
     Full,
     /// There are too many connections from the client's address.
@@ -158,7 +158,7 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    pub(crate) const ALL: [Refusal; 8] = [
+    pub const ALL: [Refusal; 8] = [
         Refusal::Full,
         Refusal::Address,
         Refusal::Name,
@@ -170,7 +170,7 @@ impl Refusal {
     ];
 
     /// The error that the client gets.
-    pub(crate) fn text(self) -> &'static str {
+    pub fn text(self) -> &'static str {
         match self {
             Refusal::Full => "ERR max number of clients reached",
             Refusal::Files => "ERR max number of clients reached (the limit of open files)",
@@ -190,7 +190,7 @@ impl Refusal {
     }
 
     /// The label of this reason in statistics.
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Refusal::Full => "maxclients",
             Refusal::Address => "address",
@@ -206,13 +206,13 @@ impl Refusal {
 
 /// Counts the connections of a port by everything that limits them.
 #[derive(Debug, Default)]
-pub(crate) struct ConnectionLimits {
+pub struct ConnectionLimits {
     state: Mutex<State>,
     refused: [AtomicU64; Refusal::ALL.len()],
 }
 
 #[derive(Debug, Default)]
-struct State {
+pub(crate) struct State {
     connections: u64,
     addresses: HashMap<IpAddr, Address>,
     /// Old addresses are removed when there are this many.
@@ -306,7 +306,7 @@ fn client_of(address: IpAddr) -> IpAddr {
 
 impl ConnectionLimits {
     /// Admits a connection, or says why not. An admitted connection counts until [`ConnectionLimits::leave`].
-    pub(crate) fn admit(
+    pub fn admit(
         &self,
         rules: &Rules,
         capacity: Capacity,
@@ -318,7 +318,7 @@ impl ConnectionLimits {
     }
 
     /// An admitted connection has ended; `name` is its last name.
-    pub(crate) fn leave(&self, address: IpAddr, name: &[u8]) {
+    pub fn leave(&self, address: IpAddr, name: &[u8]) {
         let mut state = self.state.lock();
         state.connections = state.connections.saturating_sub(1);
         if let Some(entry) = state.addresses.get_mut(&client_of(address)) {
@@ -366,17 +366,17 @@ impl ConnectionLimits {
     }
 
     /// How many connections were refused so far, by reason.
-    pub(crate) fn refused(&self) -> impl Iterator<Item = (Refusal, u64)> {
+    pub fn refused(&self) -> impl Iterator<Item = (Refusal, u64)> {
         Refusal::ALL.into_iter().zip(self.refused.iter().map(|count| count.load(Ordering::Relaxed)))
     }
 
     /// Resets the counts of refused connections.
-    pub(crate) fn reset_counts(&self) {
+    pub fn reset_counts(&self) {
         self.refused.iter().for_each(|count| count.store(0, Ordering::Relaxed));
     }
 
     /// Counts a refused connection.
-    pub(crate) fn count(&self, refusal: Refusal) {
+    pub fn count(&self, refusal: Refusal) {
         self.refused[refusal as usize].fetch_add(1, Ordering::Relaxed);
     }
 }

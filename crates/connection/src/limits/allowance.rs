@@ -5,7 +5,7 @@
 
 use crate::limits::admission::Refusal;
 use crate::limits::turns::ReceiveTurns;
-use kvorum_node::{MemoryPool, MemoryUse, Reservation};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use kvorum_resp::BufferMeter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,36 +27,36 @@ const MODEST_BYTES: usize = 2 << 20;
 
 /// The limits at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Shares {
+pub struct Shares {
     /// Connections of all ports.
-    pub(crate) connections: u64,
+    pub connections: u64,
     /// Memory of all clients, by `maxmemory-clients`.
-    pub(crate) client_bytes: u64,
+    pub client_bytes: u64,
     /// The same by what the data leave. It also holds for clients with CLIENT NO-EVICT, for each of their replies.
-    pub(crate) spare_bytes: u64,
+    pub spare_bytes: u64,
     /// The largest request.
-    pub(crate) request_bytes: u64,
+    pub request_bytes: u64,
 }
 
 /// The facts that the limits follow from.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Resources {
+pub struct Resources {
     /// The limit of open files.
-    pub(crate) files: u64,
+    pub files: u64,
     /// Files for the connections of the peer port, and those to other servers.
-    pub(crate) peer_files: u64,
+    pub peer_files: u64,
     /// Number of replicas on this server.
-    pub(crate) replicas: u64,
+    pub replicas: u64,
     /// Memory that the process may use.
-    pub(crate) memory: u64,
+    pub memory: u64,
     /// The shared limit of the memory pool.
-    pub(crate) shared_bytes: u64,
+    pub shared_bytes: u64,
     /// `maxmemory-clients`, if it sets a limit.
-    pub(crate) client_bytes: Option<u64>,
+    pub client_bytes: Option<u64>,
 }
 
 impl Resources {
-    pub(crate) fn shares(self) -> Shares {
+    pub fn shares(self) -> Shares {
         let reserve = OWN_FILES + self.peer_files + REPLICA_FILES * self.replicas;
         let spare_bytes = self.shared_bytes;
         Shares {
@@ -71,7 +71,7 @@ impl Resources {
 
 /// The limits, and how much of them is taken.
 #[derive(Debug)]
-pub(crate) struct Allowance {
+pub struct Allowance {
     most_connections: AtomicU64,
     /// The same by memory.
     most_sockets: AtomicU64,
@@ -82,7 +82,7 @@ pub(crate) struct Allowance {
     /// The sum of all [`Charge`]s.
     charged_bytes: AtomicU64,
     pool: MemoryPool,
-    pub(crate) turns: ReceiveTurns,
+    pub turns: ReceiveTurns,
 }
 
 impl Default for Allowance {
@@ -92,7 +92,7 @@ impl Default for Allowance {
 }
 
 impl Allowance {
-    pub(crate) fn new(pool: MemoryPool) -> Allowance {
+    pub fn new(pool: MemoryPool) -> Allowance {
         let none = || AtomicU64::new(u64::MAX);
         Allowance {
             most_connections: none(),
@@ -107,7 +107,7 @@ impl Allowance {
         }
     }
 
-    pub(crate) fn set(&self, shares: Shares) {
+    pub fn set(&self, shares: Shares) {
         self.most_connections.store(shares.connections, Ordering::Relaxed);
         self.client_bytes.store(shares.client_bytes, Ordering::Relaxed);
         self.spare_bytes.store(shares.spare_bytes, Ordering::Relaxed);
@@ -115,22 +115,22 @@ impl Allowance {
     }
 
     /// The memory for clients by `maxmemory-clients`.
-    pub(crate) fn client_bytes(&self) -> u64 {
+    pub fn client_bytes(&self) -> u64 {
         self.client_bytes.load(Ordering::Relaxed)
     }
 
     /// Lowers the memory for clients until the next [`set`](Self::set).
-    pub(crate) fn cap_client_bytes(&self, bytes: u64) {
+    pub fn cap_client_bytes(&self, bytes: u64) {
         self.client_bytes.fetch_min(bytes, Ordering::Relaxed);
     }
 
     /// Limits new connections by the memory of the process that its data does not take.
-    pub(crate) fn set_memory_beside_data(&self, bytes: u64) {
+    pub fn set_memory_beside_data(&self, bytes: u64) {
         self.most_sockets.store(MIN_SOCKETS.max(bytes / SOCKET_BYTES), Ordering::Relaxed);
     }
 
     /// Most connections of all ports.
-    pub(crate) fn most_connections(&self) -> u64 {
+    pub fn most_connections(&self) -> u64 {
         self.most_connections.load(Ordering::Relaxed)
     }
 
@@ -140,7 +140,7 @@ impl Allowance {
     }
 
     /// The part of the clients' memory that has no reservation in the pool.
-    pub(crate) fn unreserved_bytes(&self, client_bytes: u64) -> u64 {
+    pub fn unreserved_bytes(&self, client_bytes: u64) -> u64 {
         client_bytes.saturating_sub(self.charged_bytes.load(Ordering::Relaxed))
     }
 
@@ -150,7 +150,7 @@ impl Allowance {
     }
 
     /// The number of open client connections on all ports.
-    pub(crate) fn connections(&self) -> u64 {
+    pub fn connections(&self) -> u64 {
         self.connections.load(Ordering::Relaxed)
     }
 
@@ -164,18 +164,18 @@ impl Allowance {
         taken.map(drop).map_err(|_| if most == by_files { Refusal::Files } else { Refusal::Memory })
     }
 
-    pub(crate) fn return_file(&self) {
+    pub fn return_file(&self) {
         let _ =
             self.connections.try_update(Ordering::Relaxed, Ordering::Relaxed, |taken| taken.checked_sub(1));
     }
 
     /// An empty reservation of the memory for clients.
-    pub(crate) fn reservation(&self) -> Reservation {
+    pub fn reservation(&self) -> Reservation {
         self.pool.reservation(MemoryUse::Clients)
     }
 
     /// The largest request.
-    pub(crate) fn request_bytes(&self) -> u64 {
+    pub fn request_bytes(&self) -> u64 {
         self.request_bytes.load(Ordering::Relaxed)
     }
 
@@ -185,7 +185,7 @@ impl Allowance {
     }
 
     /// Whether buffers take more than this many quarters of what the pool leaves them.
-    pub(crate) fn exceeds_quarters(&self, quarters: u64) -> bool {
+    pub fn exceeds_quarters(&self, quarters: u64) -> bool {
         self.pool.used(MemoryUse::Clients) > self.buffer_bytes() / 4 * quarters
     }
 
@@ -195,7 +195,7 @@ impl Allowance {
     }
 
     /// The most that the replies of one client may take.
-    pub(crate) fn reply_bytes(&self, no_evict: bool) -> u64 {
+    pub fn reply_bytes(&self, no_evict: bool) -> u64 {
         let spare = self.spare_bytes.load(Ordering::Relaxed);
         if no_evict { spare } else { spare.min(self.client_bytes.load(Ordering::Relaxed)) }
     }
@@ -203,19 +203,19 @@ impl Allowance {
 
 /// The part of the allowance that one buffer has taken. Requests, replies and messages grow faster than clients are evicted, so they count at once.
 #[derive(Debug, Default)]
-pub(crate) struct Charge {
+pub struct Charge {
     allowance: Option<Arc<Allowance>>,
     reserved: Option<Reservation>,
 }
 
 impl Charge {
     /// Counts the buffer against this allowance from now on.
-    pub(crate) fn against(&mut self, allowance: &Arc<Allowance>) {
+    pub fn against(&mut self, allowance: &Arc<Allowance>) {
         self.allowance.get_or_insert_with(|| Arc::clone(allowance));
     }
 
     /// The buffer is to grow to this size. Returns whether it may.
-    pub(crate) fn raise(&mut self, bytes: usize) -> bool {
+    pub fn raise(&mut self, bytes: usize) -> bool {
         let Some(allowance) = self.allowance.as_ref().filter(|_| bytes > SMALL_BYTES) else { return true };
         let reserved = self.reserved.get_or_insert_with(|| allowance.reservation());
         let growth = (bytes as u64).saturating_sub(reserved.bytes());
@@ -234,13 +234,13 @@ impl Charge {
 
     /// The buffer has this size now. Returns whether it may.
     #[inline]
-    pub(crate) fn set(&mut self, bytes: usize) -> bool {
+    pub fn set(&mut self, bytes: usize) -> bool {
         self.release();
         self.raise(bytes)
     }
 
     /// The buffer was freed.
-    pub(crate) fn release(&mut self) {
+    pub fn release(&mut self) {
         if let Some(reserved) = self.reserved.take()
             && let Some(allowance) = &self.allowance
         {
@@ -257,7 +257,7 @@ impl Drop for Charge {
 
 impl Allowance {
     /// A meter that counts a buffer of replies against this allowance.
-    pub(crate) fn meter(self: &Arc<Self>) -> Box<dyn BufferMeter> {
+    pub fn meter(self: &Arc<Self>) -> Box<dyn BufferMeter> {
         Box::new(Charge { allowance: Some(Arc::clone(self)), reserved: None })
     }
 }

@@ -17,7 +17,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(3);
 
 /// The turns of one server.
 #[derive(Debug)]
-pub(crate) struct ReceiveTurns {
+pub struct ReceiveTurns {
     free: Arc<Semaphore>,
     granted: Arc<AtomicU64>,
 }
@@ -29,13 +29,13 @@ impl Default for ReceiveTurns {
 }
 
 /// The turn of one connection. Dropping it lets the next one continue.
-pub(crate) enum ReceiveTurn {
+pub enum ReceiveTurn {
     Waiting(BoxFuture<'static, Option<OwnedSemaphorePermit>>),
     Receiving { _permit: Option<OwnedSemaphorePermit> },
 }
 
 impl ReceiveTurns {
-    pub(crate) fn enqueue(&self) -> ReceiveTurn {
+    pub fn enqueue(&self) -> ReceiveTurn {
         let permit = Arc::clone(&self.free).acquire_owned();
         let granted = Arc::clone(&self.granted);
         ReceiveTurn::Waiting(Box::pin(async move {
@@ -56,7 +56,7 @@ impl ReceiveTurns {
 
 impl ReceiveTurn {
     /// Ready when the connection may read.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let ReceiveTurn::Waiting(permit) = self {
             *self = ReceiveTurn::Receiving { _permit: ready!(permit.as_mut().poll(cx)) };
         }

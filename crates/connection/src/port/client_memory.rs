@@ -14,7 +14,7 @@ use std::time::Instant;
 use tracing::warn;
 
 /// Disconnects the clients with the largest buffers until all buffers together are within the limit.
-pub(crate) fn end_largest<'a>(ports: impl Iterator<Item = &'a Port> + Clone, allowed: u64) {
+pub fn end_largest<'a>(ports: impl Iterator<Item = &'a Port> + Clone, allowed: u64) {
     let mut total: u64 = ports.clone().map(|port| port.clients.memory_bytes()).sum();
     if total <= allowed {
         return;

@@ -13,7 +13,7 @@ const MAX_BATCHES: usize = 2 * SESSION_LANES as usize;
 
 /// How far a client has given a batch up. Each level includes the previous one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Cancellation {
+pub enum Cancellation {
     StopBlocking,
     Abandon,
     /// It is the part of a round that will never be decided.
@@ -22,11 +22,11 @@ pub(crate) enum Cancellation {
 
 /// By lane and session.
 #[derive(Default)]
-pub(crate) struct InFlight(Arc<Mutex<BTreeMap<(u32, u64), Entry>>>);
+pub struct InFlight(Arc<Mutex<BTreeMap<(u32, u64), Entry>>>);
 
 /// Tells whether the client of one batch has given it up.
 #[derive(Clone, Debug)]
-pub(crate) struct Abandonment {
+pub struct Abandonment {
     entries: Arc<Mutex<BTreeMap<(u32, u64), Entry>>>,
     key: (u32, u64),
 }
@@ -48,7 +48,7 @@ struct Entry {
 }
 
 impl InFlight {
-    pub(crate) fn insert(&self, tag: Tag, session: u64) -> Result<(), LinkError> {
+    pub fn insert(&self, tag: Tag, session: u64) -> Result<(), LinkError> {
         let mut entries = self.0.lock();
         if entries.len() >= MAX_BATCHES || entries.contains_key(&(tag.lane, session)) {
             return Err(LinkError::Invalid("lane: it is in use"));
@@ -57,11 +57,11 @@ impl InFlight {
         Ok(())
     }
 
-    pub(crate) fn remove(&self, tag: Tag, session: u64) {
+    pub fn remove(&self, tag: Tag, session: u64) {
         self.0.lock().remove(&(tag.lane, session));
     }
 
-    pub(crate) fn cancel(&self, tag: Tag, cancellation: Cancellation) {
+    pub fn cancel(&self, tag: Tag, cancellation: Cancellation) {
         let mut entries = self.0.lock();
         let mut on_lane = entries.range_mut((tag.lane, 0)..=(tag.lane, u64::MAX)).map(|(_, entry)| entry);
         if let Some(entry) = on_lane.find(|entry| entry.number == tag.number) {
@@ -72,11 +72,11 @@ impl InFlight {
         }
     }
 
-    pub(crate) fn abandonment(&self, tag: Tag, session: u64) -> Abandonment {
+    pub fn abandonment(&self, tag: Tag, session: u64) -> Abandonment {
         Abandonment { entries: Arc::clone(&self.0), key: (tag.lane, session) }
     }
 
-    pub(crate) fn abandon_all(&self) {
+    pub fn abandon_all(&self) {
         let entries = std::mem::take(&mut *self.0.lock());
         for waker in entries.into_values().filter_map(|entry| entry.waker) {
             waker.wake();
@@ -84,7 +84,7 @@ impl InFlight {
     }
 
     /// Resolves when the batch is cancelled at this level, or the link has ended.
-    pub(crate) async fn cancelled(&self, tag: Tag, session: u64, level: Cancellation) {
+    pub async fn cancelled(&self, tag: Tag, session: u64, level: Cancellation) {
         poll_fn(|cx| {
             let mut entries = self.0.lock();
             match entries.get_mut(&(tag.lane, session)) {

@@ -17,7 +17,7 @@ const USER_SHARES: usize = 3;
 
 /// What the links on a data port take from their shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum LinkResource {
+pub enum LinkResource {
     Sessions,
     Lanes,
     /// The lanes up to the highest one that a blocking command has used. Their lower limit leaves lanes for other
@@ -29,9 +29,9 @@ type Key = (ShardId, LinkResource, Vec<u8>);
 
 /// Counters and limits of links.
 #[derive(Debug, Default)]
-pub(crate) struct Links {
+pub struct Links {
     /// The counters of this process's routers.
-    pub(crate) stats: Arc<LinkStats>,
+    pub stats: Arc<LinkStats>,
     used: Arc<Mutex<BTreeMap<Key, usize>>>,
     cross_slot: Mutex<CrossSlotState>,
 }
@@ -47,7 +47,7 @@ enum CrossSlotState {
 
 /// One link's part of its user's limit.
 #[derive(Debug)]
-pub(crate) struct LinkQuota {
+pub struct LinkQuota {
     used: Arc<Mutex<BTreeMap<Key, usize>>>,
     key: Key,
     amount: usize,
@@ -55,7 +55,7 @@ pub(crate) struct LinkQuota {
 
 impl Links {
     /// Takes the setting `cross-slot` of a new view.
-    pub(crate) fn set_cross_slot(&self, is_on: bool) {
+    pub fn set_cross_slot(&self, is_on: bool) {
         let mut state = self.cross_slot.lock();
         *state = match *state {
             _ if is_on => CrossSlotState::On,
@@ -65,7 +65,7 @@ impl Links {
     }
 
     /// Whether this server's leaders run commands that use several slots.
-    pub(crate) fn accepts_cross_slot(&self) -> bool {
+    pub fn accepts_cross_slot(&self) -> bool {
         let state = *self.cross_slot.lock();
         match state {
             CrossSlotState::Off => false,
@@ -75,14 +75,14 @@ impl Links {
     }
 
     /// An empty quota.
-    pub(crate) fn quota(&self, shard: ShardId, resource: LinkResource, user: &[u8]) -> LinkQuota {
+    pub fn quota(&self, shard: ShardId, resource: LinkResource, user: &[u8]) -> LinkQuota {
         LinkQuota { used: Arc::clone(&self.used), key: (shard, resource, user.to_vec()), amount: 0 }
     }
 }
 
 impl LinkQuota {
     /// Grows to at least `amount`. Fails with the error reply if that exceeds a limit.
-    pub(crate) fn raise(&mut self, amount: usize) -> Result<(), String> {
+    pub fn raise(&mut self, amount: usize) -> Result<(), String> {
         let added @ 1.. = amount.saturating_sub(self.amount) else { return Ok(()) };
         let (shard, resource, _) = self.key;
         let (name, user_limit) = match resource {

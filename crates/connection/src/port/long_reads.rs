@@ -6,8 +6,8 @@
 use crate::client::Client;
 use crate::stats::clock;
 use kvorum_keyspace::Command;
-use kvorum_node::LongRead;
 use kvorum_platform::net::{Hangup, hangup};
+use kvorum_replica::LongRead;
 use parking_lot::Mutex;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::{Arc, Weak};
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The long reads of a port, the oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct LongReads(Mutex<Vec<Weak<RunningRead>>>);
+pub struct LongReads(Mutex<Vec<Weak<RunningRead>>>);
 
 /// Who waits for a read.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl LongReads {
     }
 
     /// Lets the long read of a connection watch its socket, if it has one. Without a free file descriptor, the read runs to its end.
-    pub(crate) fn watch(&self, client: &Arc<Client>, socket: BorrowedFd<'_>) {
+    pub fn watch(&self, client: &Arc<Client>, socket: BorrowedFd<'_>) {
         let is_own = |read: &Arc<RunningRead>| matches!(&read.client, ReadClient::Connection(own) if Arc::ptr_eq(own, client));
         let Some(read) = self.0.lock().iter().filter_map(Weak::upgrade).find(is_own) else { return };
         let mut watched = read.socket.lock();
@@ -87,11 +87,11 @@ impl LongReads {
         }
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.0.lock().iter().filter(|read| read.strong_count() > 0).count()
     }
 
-    pub(crate) fn longest(&self) -> Option<UnfinishedRead> {
+    pub fn longest(&self) -> Option<UnfinishedRead> {
         let oldest = self.0.lock().iter().find_map(Weak::upgrade)?;
         Some(UnfinishedRead { command: oldest.command, time: clock::since(oldest.began) })
     }

@@ -3,34 +3,33 @@
 //! To clients, one port is one node of a Redis Cluster, so each port has its own statistics and connections.
 
 pub(crate) mod all_ports;
-pub(crate) mod backend;
-pub(crate) mod client_memory;
-pub(crate) mod events;
-mod held_changes;
-pub(crate) mod in_flight;
+pub mod backend;
+pub mod client_memory;
+pub mod in_flight;
 pub(crate) mod last_led;
-pub(crate) mod links;
+pub mod links;
 mod load;
-pub(crate) mod long_reads;
+pub mod long_reads;
+pub mod monitoring;
 pub(crate) mod moves;
-mod notify;
-pub(crate) mod outcome;
-pub(crate) mod pause;
-pub(crate) mod presence;
-pub(crate) mod role;
-pub(crate) mod routers;
+pub mod outcome;
+pub mod pause;
+pub mod presence;
+pub mod role;
+pub mod routers;
 mod saves;
-pub(crate) mod server;
+pub mod server;
 pub(crate) mod site;
-pub(crate) mod state;
-pub(crate) mod tie_breaker;
-pub(crate) mod upstream;
+pub mod state;
+pub mod tie_breaker;
 
-pub(crate) use server::{ClusterConfig, CommandSet, ServerContext};
+use crate::port::routers::Routers;
+pub use server::ClusterConfig;
+pub use server::CommandSet;
+pub use server::ServerContext;
 
 use crate::acl::Denied;
 use crate::client::monitor::Monitors;
-use crate::client::pubsub::counts::CountScope;
 use crate::client::pubsub::feeds::feed_limit;
 use crate::client::tracking::Tracking;
 use crate::client::{Client, Clients};
@@ -48,8 +47,8 @@ use crate::stats::slowlog::{SlowCommand, SlowLog};
 use kvorum_cluster::{Mode, ShownRole};
 use kvorum_config::{OutputLimit, Settings};
 use kvorum_endpoint::Router;
-use kvorum_keyspace::{Effect, Flags, slot_of};
-use kvorum_node::{ChangeListener, ChangePlace, Node, Publication, Shard, StandaloneFeature};
+use kvorum_keyspace::{Flags, slot_of};
+use kvorum_replica::{Publication, StandaloneFeature};
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -58,59 +57,59 @@ use std::time::Instant;
 use tracing::warn;
 
 /// The name of the connection on which `kvorum import` sends heartbeats.
-pub(crate) const IMPORTER_NAME: &[u8] = b"kvorum-import";
+pub const IMPORTER_NAME: &[u8] = b"kvorum-import";
 
 /// Length of the kernel's queue of connections to accept, so that a burst of them is not refused.
-pub(crate) const BACKLOG: u32 = 4096;
+pub const BACKLOG: u32 = 4096;
 
 /// The Redis version whose commands and replies Kvorum has.
 pub const REDIS_VERSION: &str = "8.6.0";
 
 /// State that all connections of a port share.
 #[derive(Debug)]
-pub(crate) struct Port {
+pub struct Port {
     /// The TCP port.
-    pub(crate) number: u16,
-    pub(crate) role: PortRole,
+    pub number: u16,
+    pub role: PortRole,
     /// The server's peer port, which clients see as the cluster bus port.
-    pub(crate) peer_port: u16,
+    pub peer_port: u16,
     /// 40 hex digits that identify the port from its opening to its closing.
-    pub(crate) run_id: String,
+    pub run_id: String,
     /// When a link last carried a request of the client [`IMPORTER_NAME`], which may be connected to a proxy.
-    pub(crate) importer_seen: Mutex<Option<Instant>>,
+    pub importer_seen: Mutex<Option<Instant>>,
     /// 40 hex digits that identify the server while it belongs to no cluster.
-    pub(crate) server_hex: String,
+    pub server_hex: String,
     /// When it was opened.
-    pub(crate) started: Instant,
+    pub started: Instant,
     /// The state that all ports share.
-    pub(crate) server: Arc<ServerContext>,
+    pub server: Arc<ServerContext>,
     /// The same as `server.settings`, which every request reads.
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) stats: Arc<PortStats>,
-    pub(crate) clients: Clients,
-    pub(crate) monitors: Monitors,
+    pub settings: Arc<Settings>,
+    pub stats: Arc<PortStats>,
+    pub clients: Clients,
+    pub monitors: Monitors,
     /// The clients that are told of changed keys.
-    pub(crate) tracking: Tracking,
+    pub tracking: Tracking,
     /// Limits on connections.
-    pub(crate) limits: ConnectionLimits,
+    pub limits: ConnectionLimits,
     /// Holds commands for CLIENT PAUSE and DEBUG SLEEP.
-    pub(crate) pause: Pause,
+    pub pause: Pause,
     /// Limits how many new or long idle connections run at the same time.
     pub(crate) throttle: Throttle,
-    pub(crate) slowlog: SlowLog,
-    pub(crate) long_reads: LongReads,
-    pub(crate) costs: PortCosts,
-    pub(crate) latency: LatencyMonitor,
-    pub(crate) saves: Arc<Saves>,
+    pub slowlog: SlowLog,
+    pub long_reads: LongReads,
+    pub costs: PortCosts,
+    pub latency: LatencyMonitor,
+    pub saves: Arc<Saves>,
     /// Counts up when the replica wins an election, and when it begins to serve.
-    pub(crate) promotions: AtomicU64,
-    pub(crate) moves: moves::PortMoves,
+    pub promotions: AtomicU64,
+    pub moves: moves::PortMoves,
     /// The Raft group of the replica behind it.
-    pub(crate) group: AtomicU64,
+    pub group: AtomicU64,
 }
 
 impl Port {
-    pub(crate) fn new(number: u16, peer_port: u16, server_hex: String, server: Arc<ServerContext>) -> Port {
+    pub fn new(number: u16, peer_port: u16, server_hex: String, server: Arc<ServerContext>) -> Port {
         Port {
             number,
             role: PortRole::Data,
@@ -140,18 +139,13 @@ impl Port {
     }
 
     /// The endpoint of a server. Its number is 0 if it has no TCP listener.
-    pub(crate) fn endpoint(
-        number: u16,
-        peer_port: u16,
-        server_hex: String,
-        server: Arc<ServerContext>,
-    ) -> Port {
+    pub fn endpoint(number: u16, peer_port: u16, server_hex: String, server: Arc<ServerContext>) -> Port {
         let clients = Clients::of_port(number, Arc::clone(&server.client_ids), true);
         Port { role: PortRole::Endpoint, clients, ..Port::new(number, peer_port, server_hex, server) }
     }
 
     /// Whether this endpoint has a listener, or has had a client.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         self.number != 0
             || !self.settings.start.unixsocket.is_empty()
             || self.stats.connections_received.load(Ordering::Relaxed) > 0
@@ -159,12 +153,12 @@ impl Port {
     }
 
     /// Admits a connection, or says why not. An admitted one counts until [`Port::leave`].
-    pub(crate) fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
+    pub fn admit(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
         self.admit_by(&self.admission_rules(), address, now)
     }
 
     /// Whether `protected-mode` admits only local clients.
-    pub(crate) fn is_protected(&self) -> bool {
+    pub fn is_protected(&self) -> bool {
         self.settings.protected_mode.get() && !self.server.users.needs_login() && !self.role.is_public()
     }
 
@@ -177,7 +171,7 @@ impl Port {
     }
 
     /// Checks that the port would admit a connection that it already counts even if its address were not trusted.
-    pub(crate) fn check_untrusted(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
+    pub fn check_untrusted(&self, address: IpAddr, now: Instant) -> Result<(), Refusal> {
         if self.settings.trusted_addresses.get().contain(address) {
             self.admit_by(&Rules::untrusted(&self.settings), address, now)?;
             self.limits.leave(address, b"");
@@ -187,12 +181,12 @@ impl Port {
     }
 
     /// How many connections the port can have, by `maxclients` and the limit of open files.
-    pub(crate) fn most_connections(&self) -> u64 {
+    pub fn most_connections(&self) -> u64 {
         self.settings.maxclients.get().min(self.server.allowance.connection_limit())
     }
 
     /// The capacity, for a connection that has its file.
-    pub(crate) fn capacity(&self) -> Capacity {
+    pub fn capacity(&self) -> Capacity {
         let free_files = self.server.allowance.free_files().saturating_add(1);
         Capacity { maxclients: self.settings.maxclients.get(), free_files }
     }
@@ -213,7 +207,7 @@ impl Port {
     }
 
     /// An admitted connection has ended.
-    pub(crate) fn leave(&self, client: &Client) {
+    pub fn leave(&self, client: &Client) {
         if matches!(self.role, PortRole::Data)
             && client.is_plain_data_client()
             && client.meters.commands.load(Ordering::Relaxed) > 0
@@ -221,7 +215,6 @@ impl Port {
         {
             self.server.standalone_uses.record(StandaloneFeature::DataPort, client.label());
         }
-        self.role.release(client);
         self.clients.leave(client);
         self.stats.connections_closed.fetch_add(1, Ordering::Relaxed);
         self.limits.leave(client.peer.ip(), &client.name());
@@ -229,7 +222,7 @@ impl Port {
     }
 
     /// `tracking-table-max-keys`.
-    pub(crate) fn max_tracked_keys(&self) -> usize {
+    pub fn max_tracked_keys(&self) -> usize {
         match self.settings.tracking_table_max_keys.get() {
             0 => usize::MAX,
             keys => usize::try_from(keys).unwrap_or(usize::MAX),
@@ -237,14 +230,14 @@ impl Port {
     }
 
     /// Counts a refused command and enters it into ACL LOG.
-    pub(crate) fn record_denial(&self, denied: Denied, client: &Client) {
+    pub fn record_denial(&self, denied: Denied, client: &Client) {
         let client = client.describe_sender(crate::stats::clock::now());
         let reason = self.server.users.denials.record(denied, client, self.settings.acllog_max_len.get());
         self.stats.denials[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Sends lines to the monitors of this port only.
-    pub(crate) fn notify_own_monitors(&self, lines: &[u8]) {
+    pub fn notify_own_monitors(&self, lines: &[u8]) {
         let cut = self.monitors.notify(lines);
         if cut > 0 {
             self.stats.output_limit_disconnections.fetch_add(cut, Ordering::Relaxed);
@@ -268,43 +261,9 @@ impl Port {
     }
 }
 
-impl ChangeListener for Port {
-    fn is_there(&self) -> bool {
-        !self.tracking.is_empty() || self.settings.notify_keyspace_events.get().0 != 0
-    }
-
-    fn notify(&self, effects: &[Effect]) {
-        self.tracking.changed(effects);
-        self.announce(effects);
-    }
-
-    fn notify_cluster(&self, effects: &[Effect], place: ChangePlace) {
-        if self.settings.notify_keyspace_events.get().0 != 0 {
-            self.announce_to_endpoints(effects, place);
-        }
-    }
-
-    fn skipped_to(&self, index: u64) {
-        self.skip_changes(index);
-    }
-
-    fn lost(&self) {
-        self.tracking.lost();
-    }
-
-    fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
-        self.server.channels.receivers(channel, sharded, CountScope::Endpoint)
-    }
-
-    fn promoted(&self) {
-        self.promotions.fetch_add(1, Ordering::AcqRel);
-        self.clients.all().iter().for_each(|client| client.notify());
-    }
-}
-
 /// An open port, for those who outlast a turn of a connection.
-pub(crate) trait OpenPort: Send + Sync {
-    fn port(&self) -> &Port;
+pub trait OpenPort: std::any::Any + Send + Sync {
+    fn port(&self) -> &Arc<Port>;
 
     /// Whether the port is closing.
     fn is_draining(&self) -> bool;
@@ -312,8 +271,13 @@ pub(crate) trait OpenPort: Send + Sync {
     /// The replica behind it now.
     fn backend(&self) -> Option<Arc<dyn Backend>>;
 
+    /// How its clients reach the shard leaders. Only the endpoint has routers.
+    fn routers(&self) -> Option<&dyn Routers>;
+
     /// The context for commands that run on this port with `replica` behind it.
-    fn context<'a>(&'a self, replica: Option<&'a dyn Backend>) -> PortContext<'a>;
+    fn context<'a>(&'a self, replica: Option<&'a dyn Backend>) -> PortContext<'a> {
+        PortContext { port: self.port(), replica }
+    }
 }
 
 impl std::fmt::Debug for dyn OpenPort {
@@ -324,16 +288,14 @@ impl std::fmt::Debug for dyn OpenPort {
 
 /// A port and the replica behind it. There is no replica while the server belongs to no cluster.
 #[derive(Clone, Copy)]
-pub(crate) struct PortContext<'a> {
-    pub(crate) port: &'a Port,
-    pub(crate) replica: Option<&'a dyn Backend>,
-    /// The node that runs `replica`, for commands that reach beyond it.
-    pub(crate) node: Option<&'a Node>,
+pub struct PortContext<'a> {
+    pub port: &'a Port,
+    pub replica: Option<&'a dyn Backend>,
 }
 
 impl PortContext<'_> {
     /// Sends a message to all subscribers of the cluster. Returns how many of them count on this port.
-    pub(crate) fn publish(&self, publication: Publication) -> usize {
+    pub fn publish(&self, publication: Publication) -> usize {
         let port = self.port;
         port.server.channels.publish_from(port.count_scope(), publication, &port.settings, |publication| {
             if let Some(replica) = self.replica {
@@ -342,14 +304,8 @@ impl PortContext<'_> {
         })
     }
 
-    /// The node's handle of the replica, for commands that use its data in several steps.
-    pub(crate) fn shard(&self) -> Option<Shard> {
-        let replica = self.replica?.id();
-        self.node?.shards_here().into_iter().find(|shard| shard.replica() == replica)
-    }
-
     /// The mode of the cluster. A server without a cluster looks like an empty node of a Redis Cluster.
-    pub(crate) fn mode(&self) -> Mode {
+    pub fn mode(&self) -> Mode {
         self.layout().map_or(Mode::Cluster, |(mode, _)| mode)
     }
 
@@ -367,7 +323,7 @@ impl PortContext<'_> {
     }
 
     /// Number of databases. A data port hides the pinned ones, because a cluster client would route them by key.
-    pub(crate) fn databases(&self) -> u16 {
+    pub fn databases(&self) -> u16 {
         if self.shown_mode() == Mode::Cluster { 1 } else { self.all_databases() }
     }
 
@@ -384,12 +340,12 @@ impl PortContext<'_> {
     }
 
     /// The router through which a client reaches the shard leaders.
-    pub(crate) fn router(&self, client: &Client) -> Option<Router> {
+    pub fn router(&self, client: &Client) -> Option<Router> {
         self.port.server.all_ports.endpoint()?.routers()?.router(client)
     }
 
     /// The value of a setting of the whole cluster.
-    pub(crate) fn setting(&self, name: &str) -> i64 {
+    pub fn setting(&self, name: &str) -> i64 {
         self.replica.map_or(0, |replica| replica.view().topology.setting(name))
     }
 
@@ -402,13 +358,13 @@ impl PortContext<'_> {
     }
 
     /// Whether clients see this replica as the master of its shard.
-    pub(crate) fn is_master(&self) -> bool {
+    pub fn is_master(&self) -> bool {
         let Some(replica) = self.shown_replica() else { return true };
         matches!(replica.view().shown_role(replica.id()), Some(ShownRole::Master(_)))
     }
 }
 
 /// A unique ID of 40 random hex digits.
-pub(crate) fn random_hex() -> String {
+pub fn random_hex() -> String {
     hex::encode(rand::random::<[u8; 20]>())
 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use kvorum_keyspace::{
     Args, Called, Command, Error, KeyMiss, Outcome, ScriptSlots, Severity, Sink, Slot, Watched,
 };
-use kvorum_node::{ForwardedReplies, LongRead, Publication, ReplySink, SinkContents, Waiter};
+use kvorum_replica::{ForwardedReplies, LongRead, Publication, ReplySink, SinkContents, Waiter};
 use kvorum_resp::{Protocol, RespSink};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ const UNPLACED: usize = usize::MAX;
 
 /// The outcome of a batch. It dereferences to the sink of its replies.
 #[derive(Debug, Default)]
-pub(crate) struct BatchOutcome {
+pub struct BatchOutcome {
     sink: RespSink,
     /// Commands that run for at least this long are noted in `slow`.
     slow_after: Option<Duration>,
@@ -67,7 +67,7 @@ pub(crate) struct BatchOutcome {
     /// The commands that transactions and scripts have run.
     calls: Tally,
     /// What the commands of scripts and transactions need standalone mode for.
-    pub(crate) features: UsedFeatures,
+    pub features: UsedFeatures,
     /// The `OOM` errors that scripts have caught.
     caught_oom: u64,
     /// The errors inside replies, and those that scripts have caught.
@@ -79,30 +79,30 @@ pub(crate) struct BatchOutcome {
     /// The number of the client.
     author: u64,
     /// Its user, unless that may do everything.
-    pub(crate) user: Option<Arc<User>>,
+    pub user: Option<Arc<User>>,
     /// The commands of scripts that this user may not run, each with the number of its reply.
     denials: Vec<(usize, Denied)>,
     /// Set when the command waits for a key.
     waiter: Option<Waiter>,
     /// The batch came over a link, so its endpoint publishes its messages.
-    pub(crate) is_for_endpoint: bool,
+    pub is_for_endpoint: bool,
     /// Stops the long reads of such a batch.
-    pub(crate) cancellation: Option<CancellationToken>,
+    pub cancellation: Option<CancellationToken>,
     /// Set if such a batch writes.
-    pub(crate) abandonment: Option<Abandonment>,
+    pub abandonment: Option<Abandonment>,
     /// See [`Sink::crosses_slots`].
-    pub(crate) crosses_slots: bool,
-    pub(crate) script_slots: ScriptSlots,
+    pub crosses_slots: bool,
+    pub script_slots: ScriptSlots,
 }
 
 impl BatchOutcome {
     /// An empty outcome.
-    pub(crate) fn new(protocol: Protocol) -> BatchOutcome {
+    pub fn new(protocol: Protocol) -> BatchOutcome {
         BatchOutcome { sink: RespSink::new(protocol), ..BatchOutcome::default() }
     }
 
     /// From now on notes commands that run for at least this long; `None` for none.
-    pub(crate) fn watch_for_slow(&mut self, slow_after: Option<Duration>) {
+    pub fn watch_for_slow(&mut self, slow_after: Option<Duration>) {
         self.slow_after = slow_after;
     }
 
@@ -117,12 +117,12 @@ impl BatchOutcome {
     }
 
     /// Takes the keys that WATCH has named.
-    pub(crate) fn take_watched(&mut self) -> Vec<Watched> {
+    pub fn take_watched(&mut self) -> Vec<Watched> {
         std::mem::take(&mut self.watched)
     }
 
     /// Sets the client, and the port that transactions and scripts see.
-    pub(crate) fn belongs_to(&mut self, client: u64, port: impl FnOnce() -> Arc<dyn OpenPort>) {
+    pub fn belongs_to(&mut self, client: u64, port: impl FnOnce() -> Arc<dyn OpenPort>) {
         self.author = client;
         let port = self.port.get_or_insert_with(port).port();
         self.wants_misses = port.announces_misses();
@@ -132,7 +132,7 @@ impl BatchOutcome {
     }
 
     /// Its scripts read keys whose changes this port does not see.
-    pub(crate) fn reads_other_shards(&mut self) {
+    pub fn reads_other_shards(&mut self) {
         self.changes_before = ChangeCount::UNKNOWN;
     }
 
@@ -154,7 +154,7 @@ impl BatchOutcome {
     }
 
     fn port(&self) -> Option<&Port> {
-        self.port.as_deref().map(OpenPort::port)
+        self.port.as_deref().map(|open| &**open.port())
     }
 
     /// The time since the port was opened.
@@ -187,28 +187,28 @@ impl BatchOutcome {
     }
 
     /// Takes the messages that are not sent yet.
-    pub(crate) fn take_publications(&mut self) -> Vec<Publication> {
+    pub fn take_publications(&mut self) -> Vec<Publication> {
         self.places.clear();
         std::mem::take(&mut self.publications)
     }
 
     /// Whether the command waits for a key.
-    pub(crate) fn is_blocked(&self) -> bool {
+    pub fn is_blocked(&self) -> bool {
         self.waiter.is_some()
     }
 
     /// Takes the wait of the command, if it waits for a key. Then there is no reply yet.
-    pub(crate) fn take_waiter(&mut self) -> Option<Waiter> {
+    pub fn take_waiter(&mut self) -> Option<Waiter> {
         self.waiter.take()
     }
 
     /// The replies alone.
-    pub(crate) fn into_sink(self) -> RespSink {
+    pub fn into_sink(self) -> RespSink {
         self.sink
     }
 
     /// Empties it for another batch.
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.sink.clear();
         self.clear_effects();
     }
@@ -228,14 +228,14 @@ impl BatchOutcome {
     }
 
     /// Takes replies and effects, for the server that has forwarded the batch.
-    pub(crate) fn take_forwarded(&mut self) -> ForwardedReplies {
+    pub fn take_forwarded(&mut self) -> ForwardedReplies {
         let (encoded, count, errors) = self.sink.take_counted();
         let (publications, watched) = (self.take_publications(), self.take_watched());
         ForwardedReplies { encoded: encoded.into(), count, errors, publications, watched }
     }
 
     /// Appends the replies and effects of a batch that another server has run.
-    pub(crate) fn append_forwarded(&mut self, other: &ForwardedReplies) {
+    pub fn append_forwarded(&mut self, other: &ForwardedReplies) {
         self.sink.append_counted(&other.encoded, other.count, &other.errors);
         self.publications.extend(other.publications.iter().cloned());
         self.watched.extend(other.watched.iter().cloned());
@@ -455,14 +455,9 @@ impl Sink for BatchOutcome {
     ) -> Outcome {
         let port = self.port.as_deref().ok_or(Error::new("ERR The port of this shard is not open"))?;
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        (port.port().server.commands.run_for_script)(
-            port,
-            self.is_for_endpoint,
-            command,
-            call,
-            protocol,
-            script,
-        )
+        let run =
+            port.port().server.run_for_script.get().ok_or(Error::new("ERR This process runs no scripts"))?;
+        run(port, self.is_for_endpoint, command, call, protocol, script)
     }
 
     fn begins_call(&self) -> u64 {

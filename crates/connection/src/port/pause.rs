@@ -11,9 +11,9 @@
 //! While the gate is open, `holds` costs one atomic load.
 
 use crate::stats::clock;
-use kvorum_keyspace::command::{declares_no_writes, transaction};
+use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Command, Flags};
-use kvorum_node::{Batch, Shard};
+use kvorum_replica::Batch;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 /// Classes of requests that the gate can hold. Each class includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Held {
+pub enum Held {
     /// Commands that write or publish.
     Writes = 1,
     /// All commands that would run. Commands that fail a check get their error at once.
@@ -32,7 +32,7 @@ pub(crate) enum Held {
 
 /// The commands that can close the gate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Holder {
+pub enum Holder {
     /// CLIENT PAUSE.
     Pause,
     /// DEBUG SLEEP.
@@ -47,7 +47,7 @@ struct Closing {
 
 /// Holds commands of all connections of a port.
 #[derive(Debug)]
-pub(crate) struct Pause {
+pub struct Pause {
     /// The strictest class in `closings`, 0 for none. It is not updated when a closing expires, so it may be too strict.
     strictest: AtomicU8,
     /// One for each holder.
@@ -63,7 +63,7 @@ impl Default for Pause {
 
 impl Pause {
     /// Holds `what` for `duration`. As with CLIENT PAUSE, a holder that closes the gate again makes it neither less strict nor shorter.
-    pub(crate) fn close(&self, holder: Holder, what: Held, duration: Duration) {
+    pub fn close(&self, holder: Holder, what: Held, duration: Duration) {
         // Bounds durations that `Instant` cannot represent.
         const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
         let now = clock::now();
@@ -79,7 +79,7 @@ impl Pause {
     }
 
     /// Ends what this holder holds.
-    pub(crate) fn open(&self, holder: Holder) {
+    pub fn open(&self, holder: Holder) {
         let mut closings = self.closings.lock();
         closings[holder as usize] = None;
         self.settle(&mut closings, clock::now());
@@ -97,7 +97,7 @@ impl Pause {
     }
 
     /// Until when a request is held at least; `None` if it is not held. `command` is `None` before the request is parsed.
-    pub(crate) fn holds(&self, command: Option<&Command>) -> Option<Instant> {
+    pub fn holds(&self, command: Option<&Command>) -> Option<Instant> {
         self.holds_class(match command {
             None => Held::Requests,
             Some(command) if writes(command) => Held::Writes,
@@ -138,7 +138,7 @@ impl Pause {
     }
 
     /// Resolves when `holds` should be asked again: at `until`, or when a holder opens the gate.
-    pub(crate) fn changed(&self, until: Instant) -> impl Future<Output = ()> + Send + 'static {
+    pub fn changed(&self, until: Instant) -> impl Future<Output = ()> + Send + 'static {
         let mut changes = self.changes.subscribe();
         // Another thread may have opened the gate since `holds`.
         if self.closings.lock().iter().flatten().all(|closing| closing.until < until) {
@@ -158,22 +158,24 @@ fn writes(command: &Command) -> bool {
     has(Flags::WRITE) || has(Flags::PUBLISHES) || command.is_write() && !keeps_data()
 }
 
+/// Whether the script that a command calls declares that it does not write; `None` if the replica lacks the script.
+pub type ScriptFlags = Box<dyn Fn(&Command, Args<'_>) -> Option<bool> + Send + Sync>;
+
 /// Decides which requests CLIENT PAUSE WRITE holds. Scripts and functions with the flag `no-writes` pass.
 pub(crate) struct WriteFilter {
-    /// The replica that knows the flags.
-    shard: Option<Shard>,
+    scripts: Option<ScriptFlags>,
     passes_unknown_scripts: bool,
 }
 
 impl WriteFilter {
     /// For the port of the replica that runs the requests.
-    pub(crate) fn of_replica(shard: Option<Shard>) -> WriteFilter {
-        WriteFilter { shard, passes_unknown_scripts: false }
+    pub(crate) fn of_replica(scripts: Option<ScriptFlags>) -> WriteFilter {
+        WriteFilter { scripts, passes_unknown_scripts: false }
     }
 
     /// For an endpoint, which leaves the scripts that it does not know to the leader's pause.
-    pub(crate) fn of_endpoint(shard: Option<Shard>) -> WriteFilter {
-        WriteFilter { shard, passes_unknown_scripts: true }
+    pub(crate) fn of_endpoint(scripts: Option<ScriptFlags>) -> WriteFilter {
+        WriteFilter { scripts, passes_unknown_scripts: true }
     }
 
     pub(crate) fn may_write(&self, command: &Command, args: Args<'_>) -> bool {
@@ -190,9 +192,10 @@ impl WriteFilter {
     }
 
     fn passes_script(&self, command: &Command, args: Args<'_>) -> bool {
-        let look_up =
-            |shard: &Shard| shard.with_keyspace(|keyspace| declares_no_writes(keyspace, command, args));
-        self.shard.as_ref().and_then(look_up).unwrap_or(self.passes_unknown_scripts)
+        self.scripts
+            .as_ref()
+            .and_then(|look_up| look_up(command, args))
+            .unwrap_or(self.passes_unknown_scripts)
     }
 }
 

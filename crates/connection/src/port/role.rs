@@ -1,20 +1,17 @@
 //! What a port is to its clients, and the facts about it that follow from that.
-//!
-//! Each connection takes its [`Role`](crate::command::role::Role) from its port.
 
 use super::backend::Backend;
 use super::pause::WriteFilter;
-use super::upstream::Upstream;
 use super::{Port, PortContext};
 use crate::client::Client;
 use crate::client::pubsub::counts::CountScope;
 use crate::limits::admission::Rules;
 use kvorum_cluster::{Mode, Shard, Topology, View};
 use kvorum_endpoint::Router;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 #[derive(Debug)]
-pub(crate) enum PortRole {
+pub enum PortRole {
     /// One replica, which clients see as one node.
     Data,
     Sentinel,
@@ -22,22 +19,22 @@ pub(crate) enum PortRole {
     ProxySentinel,
     /// All shards as one Redis, on a server.
     Endpoint,
-    /// The same in a process without a node. The cluster behind it needs the port, so it is set afterwards.
-    Proxy(OnceLock<Arc<dyn Upstream>>),
+    /// The same in a process without a node.
+    Proxy,
 }
 
 impl PortRole {
     /// Whether it is the endpoint of a server or proxy.
-    pub(crate) fn is_endpoint(&self) -> bool {
-        matches!(self, PortRole::Endpoint | PortRole::Proxy(_))
+    pub fn is_endpoint(&self) -> bool {
+        matches!(self, PortRole::Endpoint | PortRole::Proxy)
     }
 
     /// Whether INFO shows the counters of the port's own replica. An endpoint adds up those of the leaders.
-    pub(crate) fn reports_replica_counters(&self) -> bool {
+    pub fn reports_replica_counters(&self) -> bool {
         matches!(self, PortRole::Data)
     }
 
-    pub(crate) fn is_sentinel(&self) -> bool {
+    pub fn is_sentinel(&self) -> bool {
         matches!(self, PortRole::Sentinel | PortRole::ProxySentinel)
     }
 
@@ -50,27 +47,12 @@ impl PortRole {
     pub(crate) fn is_public(&self) -> bool {
         matches!(self, PortRole::ProxySentinel)
     }
-
-    /// Must precede the first client of a proxy.
-    pub(crate) fn set_upstream(&self, upstream: Arc<dyn Upstream>) {
-        let is_set = matches!(self, PortRole::Proxy(cell) if cell.set(upstream).is_ok());
-        assert!(is_set, "only a proxy has an upstream, and only one");
-    }
-
-    /// Frees what a client that has left still holds on the servers.
-    pub(super) fn release(&self, client: &Client) {
-        if let PortRole::Proxy(cell) = self
-            && let Some(upstream) = cell.get()
-        {
-            upstream.leave(client);
-        }
-    }
 }
 
 impl Port {
     /// Whether the admission of a new client has to wait for the cluster.
     pub(crate) fn defers_admission(&self) -> bool {
-        matches!(self.role, PortRole::Proxy(_)) || self.server.users.are_unknown()
+        matches!(self.role, PortRole::Proxy) || self.server.users.are_unknown()
     }
 
     /// The limits for a new connection.
@@ -86,7 +68,7 @@ impl Port {
     }
 
     /// Whether this is an endpoint that shows itself as a replica without a master.
-    pub(crate) fn shows_replacement(&self) -> bool {
+    pub fn shows_replacement(&self) -> bool {
         self.role.is_endpoint() && self.server.is_replaced.is_on()
     }
 
@@ -96,7 +78,7 @@ impl Port {
     }
 
     /// Selects the subscribers that this port reports.
-    pub(crate) fn count_scope(&self) -> CountScope {
+    pub fn count_scope(&self) -> CountScope {
         if self.role.is_endpoint() { CountScope::Endpoint } else { CountScope::DataPort(self.number) }
     }
 
@@ -119,12 +101,12 @@ impl Port {
 
 impl<'a> PortContext<'a> {
     /// The replica that clients see as this node. An endpoint has a backend only for its view of the cluster.
-    pub(crate) fn shown_replica(&self) -> Option<&'a dyn Backend> {
+    pub fn shown_replica(&self) -> Option<&'a dyn Backend> {
         self.replica.filter(|_| !self.port.role.is_endpoint())
     }
 
     /// The shard that a command about a single shard describes. At an endpoint, that is the first.
-    pub(crate) fn shown_shard<'t>(&self, topology: &'t Topology) -> Option<&'t Shard> {
+    pub fn shown_shard<'t>(&self, topology: &'t Topology) -> Option<&'t Shard> {
         match self.shown_replica() {
             Some(replica) => Some(topology.replica(replica.id())?.0),
             None => topology.shards.first(),
@@ -132,7 +114,7 @@ impl<'a> PortContext<'a> {
     }
 
     /// The mode in INFO and HELLO. An endpoint must not turn a plain client into a cluster client.
-    pub(crate) fn shown_mode(&self) -> Mode {
+    pub fn shown_mode(&self) -> Mode {
         if self.port.role.is_endpoint() { Mode::Standalone } else { self.mode() }
     }
 
@@ -148,10 +130,8 @@ impl<'a> PortContext<'a> {
 
     /// Decides which requests CLIENT PAUSE WRITE holds on this port.
     pub(crate) fn write_filter(&self) -> WriteFilter {
-        if !self.port.role.is_endpoint() {
-            return WriteFilter::of_replica(self.shard());
-        }
-        // An endpoint is paused only in standalone mode, which has one shard.
-        WriteFilter::of_endpoint(self.node.and_then(|node| node.shards_here().into_iter().next()))
+        let is_endpoint = self.port.role.is_endpoint();
+        let scripts = self.replica.and_then(|replica| replica.scripts(is_endpoint));
+        if is_endpoint { WriteFilter::of_endpoint(scripts) } else { WriteFilter::of_replica(scripts) }
     }
 }

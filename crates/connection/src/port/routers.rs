@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 use tokio::runtime::{Handle, Id};
 
 /// Supplies the routers of the endpoint.
-pub(crate) trait Routers: Send + Sync {
+pub trait Routers: Send + Sync {
     /// The router for a client; `None` if it has to authenticate first. Never waits.
     fn router(&self, client: &Client) -> Option<Router>;
 
@@ -23,13 +23,13 @@ pub(crate) trait Routers: Send + Sync {
 }
 
 /// The routers of a server: one for each thread, so that no command changes threads on its way to a link.
-pub(crate) struct ThreadRouters<F> {
+pub struct ThreadRouters<F> {
     create: F,
     routers: RwLock<Vec<(Id, Router)>>,
 }
 
 impl<F> ThreadRouters<F> {
-    pub(crate) fn new(create: F) -> ThreadRouters<F> {
+    pub fn new(create: F) -> ThreadRouters<F> {
         ThreadRouters { create, routers: RwLock::default() }
     }
 }

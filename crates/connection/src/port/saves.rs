@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 /// The saves of a port.
 #[derive(Debug)]
-pub(crate) struct Saves(Mutex<State>);
+pub struct Saves(Mutex<State>);
 
 #[derive(Debug)]
-struct State {
+pub(crate) struct State {
     /// Since when a save that a client asked for has been running.
     running: Option<Instant>,
     /// Whether another save follows that one.
@@ -23,15 +23,15 @@ struct State {
 
 /// The last save, by a client's command or by the server itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Save {
+pub struct Save {
     /// When it ended, in seconds since the Unix epoch. Before the first save, this is the start of the port, as in Redis.
-    pub(crate) at_s: u64,
+    pub at_s: u64,
     /// Number of changes to the data by then.
-    pub(crate) sequence: u64,
+    pub sequence: u64,
     /// How many saves of clients have failed since the last successful one.
-    pub(crate) failures: u64,
+    pub failures: u64,
     /// How long the last save took that a client asked for.
-    pub(crate) took: Option<Duration>,
+    pub took: Option<Duration>,
 }
 
 impl Default for Saves {
@@ -43,7 +43,7 @@ impl Default for Saves {
 
 impl Saves {
     /// Begins a save that a client asked for; `false` when one is running.
-    pub(crate) fn begin(&self) -> bool {
+    pub fn begin(&self) -> bool {
         let mut state = self.0.lock();
         if state.running.is_some() {
             return false;
@@ -53,7 +53,7 @@ impl Saves {
     }
 
     /// Like [`begin`](Self::begin). If a save is running, another one follows it.
-    pub(crate) fn begin_or_schedule(&self, is_rewrite: bool) -> bool {
+    pub fn begin_or_schedule(&self, is_rewrite: bool) -> bool {
         let mut state = self.0.lock();
         state.is_rewrite |= is_rewrite;
         state.is_scheduled = state.running.is_some();
@@ -62,13 +62,13 @@ impl Saves {
     }
 
     /// Whether a save is scheduled.
-    pub(crate) fn is_scheduled(&self) -> bool {
+    pub fn is_scheduled(&self) -> bool {
         self.0.lock().is_scheduled
     }
 
     /// Ends a save that a client asked for. `saved` is the number of changes to the data that the snapshot has; `None` after an error.
     /// Returns whether a scheduled one begins now.
-    pub(crate) fn end(&self, saved: Option<u64>) -> bool {
+    pub fn end(&self, saved: Option<u64>) -> bool {
         let mut state = self.0.lock();
         state.last.took = state.running.take().map(|since| since.elapsed());
         state.last.failures = if saved.is_none() { state.last.failures + 1 } else { 0 };
@@ -81,13 +81,13 @@ impl Saves {
     }
 
     /// How long the current save has run, if BGREWRITEAOF is waiting for it.
-    pub(crate) fn rewriting(&self) -> Option<Duration> {
+    pub fn rewriting(&self) -> Option<Duration> {
         let state = self.0.lock();
         state.running.filter(|_| state.is_rewrite).map(|since| since.elapsed())
     }
 
     /// Notes the number of snapshots built so far. The server builds most of them itself, because the log has grown.
-    pub(crate) fn observe(&self, built: u64, sequence: impl FnOnce() -> u64) {
+    pub fn observe(&self, built: u64, sequence: impl FnOnce() -> u64) {
         let mut state = self.0.lock();
         if state.built.replace(built).is_some_and(|before| built > before) {
             state.last =
@@ -96,12 +96,12 @@ impl Saves {
     }
 
     /// The last save.
-    pub(crate) fn last(&self) -> Save {
+    pub fn last(&self) -> Save {
         self.0.lock().last
     }
 
     /// For how long a client's save has been running.
-    pub(crate) fn running(&self) -> Option<Duration> {
+    pub fn running(&self) -> Option<Duration> {
         self.0.lock().running.map(|since| since.elapsed())
     }
 }

@@ -6,8 +6,6 @@
 use super::Port;
 use crate::client::Client;
 use kvorum_keyspace::Error;
-use kvorum_node::{Node, SiteState};
-use std::sync::Arc;
 
 const REPLACED: Error = Error::new(
     "MASTERDOWN This cluster was replaced by its standby, and its data is outdated. Connect to the other site",
@@ -19,7 +17,7 @@ const BLOCKED: Error = Error::new(
 impl Port {
     /// The reply to PING, if the client should choose another site.
     #[inline]
-    pub(crate) fn ping_error(&self, client: &Client) -> Option<Error> {
+    pub fn ping_error(&self, client: &Client) -> Option<Error> {
         let error = if self.server.is_replaced.is_on() {
             REPLACED
         } else if self.server.is_restoring.is_on() {
@@ -36,30 +34,13 @@ impl Port {
 
     /// Records whether the cluster of this endpoint is replaced. When it becomes so, the clients are disconnected once, so
     /// that they look at the site again.
-    pub(crate) fn set_replaced(&self, is_replaced: bool) {
+    pub fn set_replaced(&self, is_replaced: bool) {
         let was_replaced = self.server.is_replaced.is_on();
         self.server.is_replaced.set(is_replaced);
         if is_replaced && !was_replaced {
             for client in self.clients.all().iter().filter(|client| self.may_send_to_other_site(client)) {
                 client.kill();
             }
-        }
-    }
-}
-
-/// Keeps the endpoint of a server current, until the future is dropped.
-pub(crate) async fn follow_site(endpoint: Arc<Port>, node: Node) {
-    let mut changes = node.backup_status().subscribe();
-    let mut views = node.views();
-    loop {
-        endpoint.set_replaced(node.is_replaced());
-        endpoint.server.is_blocked.set(matches!(node.site_state(), SiteState::Blocked(_)));
-        let changed = tokio::select! {
-            changed = changes.changed() => changed,
-            changed = views.changed() => changed,
-        };
-        if changed.is_err() {
-            return;
         }
     }
 }

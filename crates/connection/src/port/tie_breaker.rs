@@ -20,13 +20,13 @@ use crate::stats::clock;
 use futures::future::join_all;
 use kvorum_cluster::{Address, ServerId, View};
 use kvorum_keyspace::Sink;
-use kvorum_node::Node;
 use kvorum_resp::{Protocol, RespSink};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// The key in database 0 whose value is the address.
@@ -45,7 +45,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 
 /// An endpoint that clients can be sent to.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Candidate {
+pub struct Candidate {
     /// Its wall clock when it became one. Skew changes only which candidate all servers prefer.
     since: Duration,
     address: Address,
@@ -53,10 +53,10 @@ pub(crate) struct Candidate {
 
 /// What a server knows of the candidates, and what it has told its clients.
 #[derive(Debug, Default)]
-pub(crate) struct TieBreaker(Mutex<State>);
+pub struct TieBreaker(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct State {
+pub struct State {
     candidates: BTreeMap<ServerId, Candidate>,
     /// The last address of each member, also while it is unavailable.
     addresses: BTreeMap<ServerId, Address>,
@@ -112,14 +112,14 @@ impl State {
 
 impl TieBreaker {
     /// What a server has offered.
-    pub(crate) fn candidate(&self, server: ServerId) -> Option<Candidate> {
+    pub fn candidate(&self, server: ServerId) -> Option<Candidate> {
         let mut state = self.0.lock();
         state.withdraw_after_pause();
         state.candidates.get(&server).cloned()
     }
 
     /// The value for a client that has read [`KEY`] and found nothing. Its request `arrived` then.
-    pub(crate) fn answer(&self, client: u64, arrived: Instant, view: &View) -> Option<Address> {
+    pub fn answer(&self, client: u64, arrived: Instant, view: &View) -> Option<Address> {
         let state = &mut *self.0.lock();
         state.choose(view);
         state.answers.insert(client, state.chosen.filter(|_| clock::since(arrived) <= PROMPT));
@@ -148,18 +148,26 @@ fn is_available(view: &View, server: ServerId) -> bool {
 }
 
 /// Keeps the candidates current and reminds the clients of `endpoint`, until the future is dropped.
-pub(crate) async fn run(endpoint: Arc<Port>, node: Node) {
+pub async fn run(
+    endpoint: Arc<Port>,
+    mut views: watch::Receiver<Option<Arc<View>>>,
+    own_id: impl Fn() -> Option<ServerId>,
+) {
+    let latest = views.clone();
+    let current_view = || latest.borrow().clone();
     let Some(address) = endpoint.settings.start.tiebreaker_address.0.clone() else { return };
     let me = loop {
-        match node.server().server_id {
-            Some(me) if node.view().is_some() => break me,
+        match own_id() {
+            Some(me) if current_view().is_some() => break me,
             _ => sleep(INTERVAL).await,
         }
     };
     let asking = async {
         let mut generation = endpoint.server.stalls.generation();
         loop {
-            ask_peers(&endpoint, &node, me).await;
+            if let Some(view) = current_view() {
+                ask_peers(&endpoint, &view, me).await;
+            }
             let current = endpoint.server.stalls.generation();
             if std::mem::replace(&mut generation, current) != current || endpoint.server.is_cut_off.is_on() {
                 endpoint.server.tie_breaker.0.lock().candidates.remove(&me);
@@ -170,10 +178,9 @@ pub(crate) async fn run(endpoint: Arc<Port>, node: Node) {
         }
     };
     let reminding = async {
-        let mut views = node.views();
         loop {
             _ = timeout(INTERVAL, views.changed()).await;
-            if let Some(view) = node.view() {
+            if let Some(view) = current_view() {
                 remind(&endpoint, &view, view.outage.stopping.contains(&me));
             }
         }
@@ -181,12 +188,11 @@ pub(crate) async fn run(endpoint: Arc<Port>, node: Node) {
     tokio::join!(asking, reminding);
 }
 
-async fn ask_peers(endpoint: &Port, node: &Node, me: ServerId) {
-    let Some(view) = node.view() else { return };
+async fn ask_peers(endpoint: &Port, view: &View, me: ServerId) {
     let server = &endpoint.server;
     let state = &server.tie_breaker.0;
     // A server that returns must not inherit the seniority of its last run.
-    state.lock().candidates.retain(|id, _| *id == me || is_available(&view, *id));
+    state.lock().candidates.retain(|id, _| *id == me || is_available(view, *id));
     state.lock().addresses.retain(|id, _| view.topology.server(*id).is_some());
     let ask = async |peer: ServerId| {
         // The view decides whether a slow server is still available.
@@ -194,7 +200,7 @@ async fn ask_peers(endpoint: &Port, node: &Node, me: ServerId) {
             state.lock().record(peer, offer);
         }
     };
-    let peers = view.topology.servers.keys().copied().filter(|id| *id != me && is_available(&view, *id));
+    let peers = view.topology.servers.keys().copied().filter(|id| *id != me && is_available(view, *id));
     join_all(peers.map(ask)).await;
 }
 

@@ -2,8 +2,10 @@
 
 use crate::port::ServerContext;
 use crate::port::server::tls::TlsSide;
+use crate::stats::clock::NextTurn;
 use kvorum_config::TlsMode;
 use kvorum_tls::{CertificateState, CertificateStatus, PeerTls};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -17,15 +19,20 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(86_400);
 const HISTORY_FILE: &str = "certificate-history.txt";
 
 /// Loads the files of TLS again when they change. While they cannot be used, the old ones stay in force.
-pub(crate) async fn watch_files(server: Arc<ServerContext>, node: Option<kvorum_node::Node>) {
-    let peers = node.as_ref().and_then(|node| node.config().peer_tls.clone());
+/// `directory` returns the data directory, if there is one that lasts.
+pub async fn watch_files(
+    server: Arc<ServerContext>,
+    peers: Option<Arc<PeerTls>>,
+    directory: impl Fn() -> Option<PathBuf>,
+    next_turn: NextTurn,
+) {
     let mut logged_gaps = Vec::new();
     // Operators wait for the log line, so a change before the first check must be reported, too.
     let mut seen =
         [server.tls.loaded_stamps(), peers.as_deref().map(PeerTls::initial_stamps).unwrap_or_default()];
     let mut logged = Vec::new();
     loop {
-        tokio::time::sleep_until(kvorum_node::next_turn(WATCH_INTERVAL)).await;
+        tokio::time::sleep_until(next_turn(WATCH_INTERVAL)).await;
         if peers.is_none() && server.settings.tls.get() == TlsMode::Off {
             continue;
         }
@@ -35,9 +42,7 @@ pub(crate) async fn watch_files(server: Arc<ServerContext>, node: Option<kvorum_
             error!(side = gap.side.name(), lacks = %gap.need, "a TLS certificate lacks what its predecessor had");
         }
         logged_gaps = status.gaps;
-        // Until it has a cluster, the data directory may still be replaced by a restore.
-        let member = node.as_ref().filter(|node| node.view().is_some());
-        let history = member.map(|node| node.config().dir.join(HISTORY_FILE));
+        let history = directory().map(|directory| directory.join(HISTORY_FILE));
         let server = Arc::clone(&server);
         let peers = peers.clone();
         let look = move || {

@@ -2,25 +2,24 @@
 //!
 //! Contract: a configuration that cannot be used changes nothing.
 
-use super::COMMANDS;
-use super::offer::offer;
 use crate::acl::file::AclFile;
 use crate::client::Flag;
-use crate::client::auth::{self, Users};
+use crate::client::auth::Users;
 use crate::client::pubsub::Channels;
 use crate::limits::allowance::Allowance;
 use crate::port::all_ports::AllPorts;
-use crate::port::events::EndpointEvents;
+use crate::port::monitoring::EndpointEvents;
 use crate::port::server::shutdown::Control;
 use crate::port::server::tls::{ClientTls, TlsStatus};
 use crate::port::{ClusterConfig, ServerContext};
+use crate::process::COMMAND_SET;
 use crate::stats::notices::Notices;
 use kvorum_config::{Config, ConfigError, LogLevel, Reloaded, Settings};
 use kvorum_endpoint::StallGuard;
-use kvorum_node::{MemoryPool, Node};
+use kvorum_memory::MemoryPool;
 use kvorum_tls::PeerTls;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 /// The process's handle on the configuration of its server. It exists before the node starts.
@@ -84,12 +83,12 @@ impl LiveSettings {
     }
 
     /// The context of a server that follows these settings.
-    pub(crate) fn context(&self, control: Control, pool: MemoryPool, commit: &str) -> Arc<ServerContext> {
+    pub fn context(&self, control: Control, pool: MemoryPool, commit: &str) -> Arc<ServerContext> {
         Arc::new(ServerContext {
             notices: Notices::default(),
             standalone_uses: Default::default(),
             settings: Arc::clone(&self.settings),
-            commands: &COMMANDS,
+            commands: &COMMAND_SET,
             is_restoring: Flag::default(),
             awaits_level: Flag::default(),
             is_replaced: Flag::default(),
@@ -97,7 +96,7 @@ impl LiveSettings {
             followed_topology: kvorum_config::EndpointTopology::Auto.into(),
             stalls: Arc::clone(&self.stalls),
             is_cut_off: Arc::default(),
-            users: Arc::new(Users::new(Arc::clone(&self.settings), &COMMANDS.acl)),
+            users: Arc::new(Users::new(Arc::clone(&self.settings), &COMMAND_SET.acl)),
             tls: Arc::clone(&self.tls),
             cluster_config: self.cluster_config.subscribe(),
             channels: Channels::new(&pool),
@@ -107,7 +106,8 @@ impl LiveSettings {
             proxies: Default::default(),
             tie_breaker: Default::default(),
             info_cache: Default::default(),
-            events: EndpointEvents::new(&pool),
+            events: EndpointEvents::default(),
+            run_for_script: OnceLock::new(),
             all_ports: AllPorts::default(),
             allowance: Arc::new(Allowance::new(pool)),
             control,
@@ -125,10 +125,10 @@ fn load_users(config: &Config, aclfile: &str) -> Result<Option<AclFile>, ConfigE
     let mut file = match (config.users.first(), aclfile) {
         (None, "") => return Ok(None),
         (None, path) => {
-            AclFile::read(&COMMANDS.acl, path).map_err(|why| ConfigError(format!("aclfile: {why}")))?
+            AclFile::read(&COMMAND_SET.acl, path).map_err(|why| ConfigError(format!("aclfile: {why}")))?
         }
         (Some(_), "") => {
-            let mut file = AclFile::parse(&COMMANDS.acl, &config.users).map_err(ConfigError)?;
+            let mut file = AclFile::parse(&COMMAND_SET.acl, &config.users).map_err(ConfigError)?;
             file.protect_default(&config.requirepass);
             file
         }
@@ -139,32 +139,6 @@ fn load_users(config: &Config, aclfile: &str) -> Result<Option<AclFile>, ConfigE
     };
     file.check_default(&config.requirepass);
     Ok(Some(file))
-}
-
-/// Returns the task that offers the cluster-wide values to the cluster, at startup and after each reload. The
-/// users of the ACL file take effect before this function returns.
-pub(super) fn offer_to_cluster(server: &ServerContext, node: Node) -> impl Future<Output = ()> + use<> {
-    let known_users = Arc::clone(&server.users);
-    let mut reloads = server.cluster_config.clone();
-    let begin = move |ClusterConfig { values, password, users }| {
-        let of_users = auth::offer::offer(node.clone(), Arc::clone(&known_users), password, users);
-        futures::future::join(offer(node.clone(), values, node.view().is_none()), of_users)
-    };
-    let first = begin(reloads.borrow_and_update().clone());
-    async move {
-        let mut offering = first;
-        loop {
-            let is_reloaded = tokio::select! {
-                _ = offering => false,
-                Ok(()) = reloads.changed() => true,
-            };
-            if !is_reloaded && reloads.changed().await.is_err() {
-                return;
-            }
-            let offered = reloads.borrow_and_update().clone();
-            offering = begin(offered);
-        }
-    }
 }
 
 #[cfg(test)]

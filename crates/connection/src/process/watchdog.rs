@@ -8,7 +8,6 @@ use crate::port::ServerContext;
 use kvorum_cluster::View;
 use kvorum_config::Settings;
 use kvorum_endpoint::{StallCause, StallGuard};
-use kvorum_node::Node;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -16,12 +15,12 @@ use tokio::sync::watch;
 use tracing::info;
 
 /// How often the watchdog looks.
-pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(100);
+pub const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// A server keeps its clients through a partition of this length, however short the hold time is.
 const LEAST_PARTITION: Duration = Duration::from_secs(5);
 
 /// The watchdog of a process.
-pub(crate) struct Watchdog {
+pub struct Watchdog {
     settings: Arc<Settings>,
     stalls: Arc<StallGuard>,
     /// `None` in a proxy.
@@ -38,23 +37,22 @@ struct PartitionWatch {
 }
 
 /// The thread of a watchdog ends when this is dropped.
-pub(crate) struct WatchdogThread {
+pub struct WatchdogThread {
     _stop: mpsc::Sender<()>,
 }
 
 impl Watchdog {
-    pub(crate) fn of_server(node: &Node, server: &ServerContext) -> Watchdog {
-        let watch =
-            PartitionWatch { views: node.views(), is_cut_off: Arc::clone(&server.is_cut_off), since: None };
+    pub fn of_server(views: watch::Receiver<Option<Arc<View>>>, server: &ServerContext) -> Watchdog {
+        let watch = PartitionWatch { views, is_cut_off: Arc::clone(&server.is_cut_off), since: None };
         Watchdog { server: Some(watch), ..Watchdog::of_proxy(server) }
     }
 
-    pub(crate) fn of_proxy(proxy: &ServerContext) -> Watchdog {
+    pub fn of_proxy(proxy: &ServerContext) -> Watchdog {
         Watchdog { settings: Arc::clone(&proxy.settings), stalls: Arc::clone(&proxy.stalls), server: None }
     }
 
     /// Runs on a thread of its own, because a long command can occupy any other one.
-    pub(crate) fn spawn(mut self) -> WatchdogThread {
+    pub fn spawn(mut self) -> WatchdogThread {
         let (stop, stopped) = mpsc::channel();
         self.look();
         let run = move || {
@@ -71,7 +69,7 @@ impl Watchdog {
     }
 
     /// Must be called every [`WATCH_INTERVAL`].
-    pub(crate) fn look(&mut self) {
+    pub fn look(&mut self) {
         let limit = self.settings.stall_limit();
         let Some(server) = &mut self.server else { return self.stalls.beat(limit) };
         // Nobody can write while the only server of a cluster is absent, so it keeps its clients, as Redis does.

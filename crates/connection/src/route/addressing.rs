@@ -18,7 +18,7 @@ pub enum Addressing {
 }
 
 impl Addressing {
-    pub(crate) fn of(settings: &Settings, client: SocketAddr) -> Addressing {
+    pub fn of(settings: &Settings, client: SocketAddr) -> Addressing {
         if settings.start.internal_clients.contain(client.ip()) {
             Addressing::Internal
         } else {
@@ -27,7 +27,7 @@ impl Addressing {
     }
 
     /// The host and first client port of a server.
-    pub(crate) fn server(self, server: &Server) -> (&str, u16) {
+    pub fn server(self, server: &Server) -> (&str, u16) {
         match (self, &server.peer) {
             (Addressing::Internal, Some(peer)) => (peer.host(), peer.port().saturating_sub(PEER_PORT_OFFSET)),
             _ => (&server.host, server.base_port),
@@ -36,7 +36,7 @@ impl Addressing {
 
     /// The address of the endpoint or proxy with the port `number`, for a client that has connected to `local`. That is
     /// `endpoint-announce`, or for internal clients `peer-host`, or else `local`.
-    pub(crate) fn endpoint(self, settings: &Settings, number: u16, local: SocketAddr) -> Address {
+    pub fn endpoint(self, settings: &Settings, number: u16, local: SocketAddr) -> Address {
         let peer_host = &settings.start.peer_host;
         let configured = match self {
             Addressing::Announced => settings.endpoint_announce.get().0,
@@ -53,7 +53,7 @@ impl Addressing {
     }
 
     /// The host and client port of a replica.
-    pub(crate) fn replica(self, topology: &Topology, id: ReplicaId) -> Option<(&str, u16)> {
+    pub fn replica(self, topology: &Topology, id: ReplicaId) -> Option<(&str, u16)> {
         let (shard, replica) = topology.replica(id)?;
         let (host, base_port) = self.server(topology.server(replica.server)?);
         Some((host, base_port + replica.offset(shard.id)))

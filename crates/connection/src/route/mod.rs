@@ -1,6 +1,6 @@
 //! Decides where a command runs, and gives the error reply of a command that does not run.
 
-pub(crate) mod addressing;
+pub mod addressing;
 
 use crate::route::addressing::Addressing;
 use kvorum_cluster::{ExpectedRole, Intent, Mode, ReplicaId, Route, View, route};
@@ -8,24 +8,26 @@ use kvorum_keyspace::{Args, Command, Keyspace, Run, Settings, Sink, Slot, home_s
 use smallvec::SmallVec;
 use std::sync::LazyLock;
 
-pub(crate) use kvorum_endpoint::round::{CLUSTER_DOWN, NOT_SERVED, UNKNOWN};
+pub use kvorum_endpoint::round::CLUSTER_DOWN;
+pub use kvorum_endpoint::round::NOT_SERVED;
+pub use kvorum_endpoint::round::UNKNOWN;
 
-pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+pub const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 /// The cluster is below the oldest served feature level.
 pub(crate) const AWAITS_LEVEL: &str =
     "LOADING The cluster is upgrading the data of an earlier version; see `kvorum cluster status`";
 
 /// The keys are in different slots.
-pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// A write on a follower, in standalone mode.
-pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+pub const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 /// A former leader cannot pass a command on: it is too large, or the leader rejects the request.
-pub(crate) const NOT_FORWARDED: &str =
+pub const NOT_FORWARDED: &str =
     "ERR this server is no longer the leader and could not forward the command; reconnect and retry";
 
 /// How to handle a keyspace command.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Decision {
+pub enum Decision {
     /// Run it.
     Run(Destination),
     /// Hold the client until there is a leader.
@@ -36,7 +38,7 @@ pub(crate) enum Decision {
 
 /// Which replica runs a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Destination {
+pub enum Destination {
     /// This replica, which leads.
     Leader,
     /// This replica, a follower, from its own state.
@@ -46,7 +48,7 @@ pub(crate) enum Destination {
 }
 
 /// Routes a keyspace command that arrived at replica `me`.
-pub(crate) fn decide(
+pub fn decide(
     view: &View,
     me: ReplicaId,
     command: &Command,
@@ -104,7 +106,7 @@ pub(crate) fn decide_in_database(
 }
 
 /// Whether clients expect the command to take effect on the replica that answers it: SCRIPT LOAD and FLUSH.
-pub(crate) fn is_for_all_nodes(command: &Command) -> bool {
+pub fn is_for_all_nodes(command: &Command) -> bool {
     command.tips.contains("request_policy:all_nodes")
 }
 

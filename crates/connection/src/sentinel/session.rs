@@ -6,7 +6,7 @@
 use super::replies::{self, Summary};
 use super::table::table;
 use crate::client::Client;
-use crate::command::diagnostics::info;
+use crate::command::role::Role;
 use crate::command::session::{self, Action};
 use crate::command::{Next, not_for_subscribers};
 use crate::port::{Port, PortContext};
@@ -14,7 +14,7 @@ use crate::stats::notices::Notice;
 use kvorum_cluster::ShardId;
 use kvorum_keyspace::command::{help, introspect};
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Sink, glob};
-use kvorum_node::{LeaderTransferError, TimelineEvent};
+use kvorum_replica::LeaderTransferError;
 use kvorum_resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,16 +31,18 @@ const SUBSCRIPTION_BYTES: usize = 256 * 1024;
 /// The only channel that clients may publish to. Redis Sentinels announce themselves there.
 const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 
-pub(super) const NO_SUCH_MASTER: Error = Error::new("ERR No such master with that name");
+pub const NO_SUCH_MASTER: Error = Error::new("ERR No such master with that name");
 
 /// What a port without a password has beside SENTINEL and COMMAND. None of these shows or disturbs another client.
 const PUBLIC_COMMANDS: &str = "auth hello info ping quit reset role subscribe psubscribe unsubscribe punsubscribe \
     client|caching client|getname client|id client|no-evict client|no-touch client|setinfo client|setname client|tracking";
 
 /// What a Sentinel port monitors: the shards of a server, or a proxy itself.
-pub(super) trait Masters {
+pub trait Masters {
     fn port(&self) -> &Port;
     fn summaries(&self) -> Vec<Summary>;
+    /// The sections of INFO that `args` asks for, without the one of the name `sentinel`.
+    fn info(&self, args: Args<'_>) -> String;
     /// Whether there are masters, and none has this name.
     fn is_misnamed(&self, name: &[u8]) -> bool;
     /// Runs a subcommand of SENTINEL.
@@ -49,7 +51,7 @@ pub(super) trait Masters {
 
 /// How a connection continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Step {
+pub enum Step {
     /// Read more bytes.
     Read,
     /// Call [`Session::turn`] again, because the buffer may hold further requests. Other tasks run first.
@@ -66,7 +68,7 @@ pub(super) enum Step {
 const TURN_REQUESTS: usize = 256;
 
 /// The state of one client.
-pub(super) struct Session {
+pub struct Session {
     decoder: RequestDecoder,
     inner: session::Session,
     client: Arc<Client>,
@@ -79,11 +81,11 @@ pub(super) struct Session {
 
 impl Session {
     /// The session of a newly accepted connection.
-    pub(super) fn new(client: Arc<Client>, port: &Port) -> Session {
+    pub fn new(client: Arc<Client>, port: &Port, role: Arc<dyn Role>) -> Session {
         client.uses_sentinel_port.set(true);
         Session {
             decoder: RequestDecoder::default(),
-            inner: session::Session::new(Arc::clone(&client), port),
+            inner: session::Session::new(Arc::clone(&client), port, role),
             client,
             channels: BTreeSet::new(),
             patterns: BTreeSet::new(),
@@ -93,17 +95,17 @@ impl Session {
     }
 
     /// The decoder, which takes the bytes from the client.
-    pub(super) fn decoder(&mut self) -> &mut RequestDecoder {
+    pub fn decoder(&mut self) -> &mut RequestDecoder {
         &mut self.decoder
     }
 
     /// Whether the undecoded bytes are more than a request may have.
-    pub(super) fn is_flooded(&self) -> bool {
+    pub fn is_flooded(&self) -> bool {
         self.decoder.cost() > REQUEST_BYTES
     }
 
     /// Whether the client has subscriptions.
-    pub(super) fn is_subscriber(&self) -> bool {
+    pub fn is_subscriber(&self) -> bool {
         self.subscriptions() > 0
     }
 
@@ -122,7 +124,7 @@ impl Session {
     }
 
     /// Answers the complete requests in the buffer.
-    pub(super) fn turn(&mut self, around: &dyn Masters, out: &mut RespSink) -> Step {
+    pub fn turn(&mut self, around: &dyn Masters, out: &mut RespSink) -> Step {
         if self.finished {
             return Step::Close;
         }
@@ -234,7 +236,7 @@ impl Session {
             }
             "info" => {
                 let own = replies::info(&around.summaries());
-                out.bulk(info::of_sentinel(args, around.port(), &own).as_bytes());
+                out.bulk(with_sentinel_section(around.info(args), args, &own).as_bytes());
             }
             "role" => role(&around.summaries(), out),
             "reset" => {
@@ -282,7 +284,7 @@ impl Session {
                 return Err(Error::owned(format!("ERR CLIENT {name} is not supported by a Sentinel")));
             }
             _ => {
-                let context = PortContext { port: around.port(), replica: None, node: None };
+                let context = PortContext { port: around.port(), replica: None };
                 return Ok(match self.inner.serve(command, args, context, out) {
                     Next::Close => Step::Close,
                     Next::Later(_) => Step::Shutdown,
@@ -344,15 +346,10 @@ impl Session {
         self.client.record_subscriptions(self.channels.len(), self.patterns.len());
     }
 
-    pub(super) fn is_subscribed_to(&self, channel: &[u8]) -> bool {
-        self.channels.contains(channel)
-            || self.patterns.iter().any(|pattern| glob::matches(pattern, channel, false))
-    }
-
     /// Writes an event if the client subscribed to it.
-    pub(super) fn on_event(&self, event: &TimelineEvent, out: &mut RespSink) {
+    pub fn on_event(&self, channel: &str, payload: &str, out: &mut RespSink) {
         out.set_protocol(self.client.protocol());
-        let (channel, payload) = (event.event.as_bytes(), event.payload.as_bytes());
+        let (channel, payload) = (channel.as_bytes(), payload.as_bytes());
         if self.channels.contains(channel) {
             out.push(3);
             out.bulk(b"message");
@@ -369,7 +366,7 @@ impl Session {
     }
 
     /// Writes the reply to SHUTDOWN after a client cancelled the shutdown.
-    pub(super) fn shutdown_withdrawn(&self, out: &mut RespSink) {
+    pub fn shutdown_withdrawn(&self, out: &mut RespSink) {
         out.set_protocol(self.client.protocol());
         out.error(b"ERR Errors trying to SHUTDOWN. Check logs.");
     }
@@ -382,7 +379,7 @@ impl Session {
     }
 
     /// Writes the reply to SENTINEL FAILOVER.
-    pub(super) fn failed_over<R>(&self, outcome: Result<R, LeaderTransferError>, out: &mut RespSink) {
+    pub fn failed_over<R>(&self, outcome: Result<R, LeaderTransferError>, out: &mut RespSink) {
         out.set_protocol(self.client.protocol());
         if self.inner.is_muted() {
             return;
@@ -448,4 +445,23 @@ fn role(masters: &[Summary], out: &mut RespSink) {
     for master in masters {
         out.bulk(master.name.as_bytes());
     }
+}
+
+/// Appends the section `sentinel` with these fields, if INFO asks for it.
+fn with_sentinel_section(mut text: String, args: Args<'_>, fields: &str) -> String {
+    if asks_for_section(args, "sentinel") {
+        if !text.is_empty() {
+            text.push_str("\r\n");
+        }
+        text.push_str("# Sentinel\r\n");
+        text.push_str(fields);
+    }
+    text
+}
+
+/// Whether INFO with these arguments shows a section that it shows by default.
+pub fn asks_for_section(args: Args<'_>, section: &str) -> bool {
+    let names = [section, "all", "everything", "default"];
+    args.len() == 1
+        || args[1..].iter().any(|arg| names.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes())))
 }

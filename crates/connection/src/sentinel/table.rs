@@ -14,7 +14,7 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
 });
 
 /// The table of all commands of this port.
-pub(crate) fn table() -> &'static Table {
+pub fn table() -> &'static Table {
     &TABLE
 }
 

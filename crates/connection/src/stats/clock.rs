@@ -4,12 +4,12 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Now.
-pub(crate) fn now() -> Instant {
+pub fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
 /// The time since `then`. [`Instant::elapsed`] reads the machine's clock instead.
-pub(crate) fn since(then: Instant) -> Duration {
+pub fn since(then: Instant) -> Duration {
     now().saturating_duration_since(then)
 }
 
@@ -25,6 +25,14 @@ static STARTED: LazyLock<Duration> =
 /// When the process started, since the Unix epoch.
 pub fn process_start() -> Duration {
     *STARTED
+}
+
+/// Returns when periodic work of this interval is due next. A server aligns such work, to wake less often.
+pub(crate) type NextTurn = fn(Duration) -> tokio::time::Instant;
+
+/// The [`NextTurn`] of a process that aligns nothing.
+pub fn after(interval: Duration) -> tokio::time::Instant {
+    tokio::time::Instant::now() + interval
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ impl PortStats {
     }
 
     /// The rejections by command name.
-    pub(crate) fn cross_slot_errors(&self) -> Vec<(&'static str, u64)> {
+    pub fn cross_slot_errors(&self) -> Vec<(&'static str, u64)> {
         self.cross_slot.lock().iter().map(|(name, count)| (*name, *count)).collect()
     }
 }

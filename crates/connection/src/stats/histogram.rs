@@ -88,7 +88,7 @@ impl Distribution {
     }
 
     /// The time in nanoseconds that `percent` of the calls did not exceed.
-    pub(crate) fn percentile_ns(&self, percent: f64) -> u64 {
+    pub fn percentile_ns(&self, percent: f64) -> u64 {
         let wanted = (percent / 100.0 * self.total as f64 + 0.5).max(1.0) as u64;
         let mut seen = 0;
         for &(highest, count) in &self.buckets {
@@ -123,7 +123,7 @@ impl Distribution {
 
     /// LATENCY HISTOGRAM: times in microseconds, each about twice the one before, with the number of calls that took no
     /// longer. A time is left out if it adds no calls.
-    pub(crate) fn doubling_us(&self) -> Vec<(u64, u64)> {
+    pub fn doubling_us(&self) -> Vec<(u64, u64)> {
         let bounds: Vec<u64> =
             (10..35).map(|power| highest_of(index_of(1 << power))).chain([(1 << 35) - 1]).collect();
         let counts = self.cumulative(bounds.iter().copied());

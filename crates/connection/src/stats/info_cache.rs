@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A port that contributes to an endpoint's reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) enum PortId {
+pub enum PortId {
     Shard(ShardId),
     Endpoint(ServerId),
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct InfoCache {
+pub struct InfoCache {
     /// The lines of each section by its title.
-    pub(crate) ports: BTreeMap<PortId, BTreeMap<String, String>>,
+    pub ports: BTreeMap<PortId, BTreeMap<String, String>>,
     /// Servers with a request in flight that INFO has stopped waiting for.
-    pub(crate) overdue: BTreeSet<ServerId>,
+    pub overdue: BTreeSet<ServerId>,
 }

@@ -12,11 +12,11 @@ pub struct KeyspaceStats {
     /// Hits, misses and expired keys.
     pub counts: KeyspaceCounts,
     /// Number of changes to the data so far.
-    pub(crate) sequence: u64,
+    pub sequence: u64,
     /// Keys that commands wait for, and how many of them end a wait when they are removed.
-    pub(crate) awaited_keys: (usize, usize),
+    pub awaited_keys: (usize, usize),
     /// Numbers of scripts, libraries and functions.
-    pub(crate) scripts: [usize; 3],
+    pub scripts: [usize; 3],
 }
 
 /// Sizes of a database.
@@ -27,9 +27,9 @@ pub struct DatabaseStats {
     /// Keys that expire.
     pub expiring: usize,
     /// Hashes with fields that expire.
-    pub(crate) with_expiring_fields: usize,
+    pub with_expiring_fields: usize,
     /// The mean expiry time of these keys, in milliseconds since the Unix epoch; 0 without any.
-    pub(crate) mean_deadline_ms: u64,
+    pub mean_deadline_ms: u64,
 }
 
 /// Counters that the keyspace keeps.
@@ -42,17 +42,17 @@ pub struct KeyspaceCounts {
     /// Keys removed because they had expired.
     pub expired: u64,
     /// Fields of hashes removed for that reason.
-    pub(crate) expired_fields: u64,
+    pub expired_fields: u64,
     /// Expired keys that were removed before a command touched them.
-    pub(crate) actively_expired: u64,
+    pub actively_expired: u64,
     /// Scripts of EVAL that made room for others.
-    pub(crate) evicted_scripts: u64,
+    pub evicted_scripts: u64,
     /// Keys that made room for others.
     pub evicted: u64,
 }
 
 impl KeyspaceStats {
-    pub(crate) fn of(keyspace: &Keyspace) -> KeyspaceStats {
+    pub fn of(keyspace: &Keyspace) -> KeyspaceStats {
         let stats = keyspace.stats();
         let database = |db| DatabaseStats {
             keys: keyspace.len(db),

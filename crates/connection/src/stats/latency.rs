@@ -13,37 +13,37 @@ const COLUMNS: usize = 80;
 const ROWS: usize = 4;
 
 /// A command that Redis does not list as fast.
-pub(crate) const COMMAND: &str = "command";
+pub const COMMAND: &str = "command";
 /// A command that should be fast.
-pub(crate) const FAST_COMMAND: &str = "fast-command";
+pub const FAST_COMMAND: &str = "fast-command";
 /// A sync of the log to the disk.
-pub(crate) const WAL_SYNC: &str = "wal-sync";
+pub const WAL_SYNC: &str = "wal-sync";
 
 /// Samples of all events.
 #[derive(Debug, Default)]
-pub(crate) struct LatencyMonitor(Mutex<BTreeMap<&'static str, Series>>);
+pub struct LatencyMonitor(Mutex<BTreeMap<&'static str, Series>>);
 
 /// Samples of one kind of event.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Series {
+pub struct Series {
     /// The longest time ever, in milliseconds.
-    pub(crate) worst_ms: u64,
+    pub worst_ms: u64,
     /// Oldest first.
     samples: VecDeque<Sample>,
 }
 
 /// The longest time within one second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Sample {
+pub struct Sample {
     /// Seconds since the Unix epoch.
-    pub(crate) at_s: u64,
+    pub at_s: u64,
     /// Milliseconds.
-    pub(crate) took_ms: u64,
+    pub took_ms: u64,
 }
 
 impl LatencyMonitor {
     /// Notes an event if it took at least `threshold`; `None` turns this off.
-    pub(crate) fn observe(&self, event: &'static str, took: Duration, threshold: Option<Duration>) {
+    pub fn observe(&self, event: &'static str, took: Duration, threshold: Option<Duration>) {
         if threshold.is_some_and(|threshold| took >= threshold) {
             let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
             self.0.lock().entry(event).or_default().add(Sample { at_s: wall_time().as_secs(), took_ms });
@@ -51,17 +51,17 @@ impl LatencyMonitor {
     }
 
     /// All events.
-    pub(crate) fn all(&self) -> Vec<(&'static str, Series)> {
+    pub fn all(&self) -> Vec<(&'static str, Series)> {
         self.0.lock().iter().map(|(event, series)| (*event, series.clone())).collect()
     }
 
     /// The samples of an event, if there are any.
-    pub(crate) fn series(&self, event: &[u8]) -> Option<(&'static str, Series)> {
+    pub fn series(&self, event: &[u8]) -> Option<(&'static str, Series)> {
         self.all().into_iter().find(|(name, _)| name.as_bytes() == event)
     }
 
     /// Removes the samples of these events, or of all if `events` is empty. Returns how many kinds of events there were.
-    pub(crate) fn reset(&self, events: &[&[u8]]) -> usize {
+    pub fn reset(&self, events: &[&[u8]]) -> usize {
         let mut all = self.0.lock();
         let before = all.len();
         let named = |name: &str| events.iter().any(|event| event.eq_ignore_ascii_case(name.as_bytes()));
@@ -83,12 +83,12 @@ impl Series {
     }
 
     /// The samples, oldest first.
-    pub(crate) fn samples(&self) -> impl ExactSizeIterator<Item = Sample> + '_ {
+    pub fn samples(&self) -> impl ExactSizeIterator<Item = Sample> + '_ {
         self.samples.iter().copied()
     }
 
     /// The last sample.
-    pub(crate) fn latest(&self) -> Option<Sample> {
+    pub fn latest(&self) -> Option<Sample> {
         self.samples.back().copied()
     }
 
@@ -98,7 +98,7 @@ impl Series {
     }
 
     /// Average, mean deviation and time between samples, for LATENCY DOCTOR.
-    pub(crate) fn summary(&self, now_s: u64) -> Summary {
+    pub fn summary(&self, now_s: u64) -> Summary {
         let count = self.samples.len().max(1) as u64;
         let average_ms = self.samples().map(|sample| sample.took_ms).sum::<u64>() / count;
         let deviations = self.samples().map(|sample| sample.took_ms.abs_diff(average_ms));
@@ -112,7 +112,7 @@ impl Series {
     }
 
     /// LATENCY GRAPH: a column of characters for each sample, and below it the age of the sample.
-    pub(crate) fn graph(&self, event: &str, now_s: u64) -> String {
+    pub fn graph(&self, event: &str, now_s: u64) -> String {
         let (low, high) = self.range_ms();
         let mut text = format!(
             "{event} - high {high} ms, low {low} ms (all time high {} ms)\n{}\n",
@@ -144,11 +144,11 @@ impl Series {
 
 /// Figures for LATENCY DOCTOR.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) struct Summary {
-    pub(crate) count: usize,
-    pub(crate) average_ms: u64,
-    pub(crate) deviation_ms: u64,
-    pub(crate) period_s: f64,
+pub struct Summary {
+    pub count: usize,
+    pub average_ms: u64,
+    pub deviation_ms: u64,
+    pub period_s: f64,
 }
 
 /// Characters that fill a row by one third, two thirds and completely.

@@ -4,18 +4,18 @@
 //! path of a command has no shared lock and no shared cache line. Only counting an error takes a lock,
 //! and in a proxy also a command that it has to [`report`].
 
-pub(crate) mod clock;
-pub(crate) mod costs;
+pub mod clock;
+pub mod costs;
 mod cross_slot;
 pub(crate) mod errors;
-pub(crate) mod histogram;
-pub(crate) mod info_cache;
-pub(crate) mod keyspace;
-pub(crate) mod latency;
-pub(crate) mod notices;
-pub(crate) mod report;
-pub(crate) mod slowlog;
-pub(crate) mod standalone_uses;
+pub mod histogram;
+pub mod info_cache;
+pub mod keyspace;
+pub mod latency;
+pub mod notices;
+pub mod report;
+pub mod slowlog;
+pub mod standalone_uses;
 mod unknown;
 
 use crate::limits::memory::rejections::{OomRejections, is_over_data_limit, without_abort};
@@ -35,13 +35,13 @@ use std::time::{Duration, Instant};
 
 /// Assigns each command and subcommand of a table its position among the counters of a port.
 #[derive(Debug)]
-pub(crate) struct CommandIndex {
+pub struct CommandIndex {
     rows: Vec<&'static Command>,
     by_name: HashMap<&'static str, usize>,
 }
 
 impl CommandIndex {
-    pub(crate) fn new(table: &Table) -> CommandIndex {
+    pub fn new(table: &Table) -> CommandIndex {
         let rows: Vec<_> = table.rows().collect();
         let by_name = rows.iter().enumerate().map(|(index, row)| (row.name, index)).collect();
         CommandIndex { rows, by_name }
@@ -50,7 +50,7 @@ impl CommandIndex {
 
 /// Counters of one port since its start or the last CONFIG RESETSTAT.
 #[derive(Debug)]
-pub(crate) struct PortStats {
+pub struct PortStats {
     index: &'static CommandIndex,
     commands: Vec<CommandCounters>,
     errors: Mutex<ErrorCounts>,
@@ -61,50 +61,50 @@ pub(crate) struct PortStats {
     /// Set in a proxy.
     pending_report: OnceLock<PendingReport>,
     cross_slot: Mutex<BTreeMap<&'static str, u64>>,
-    pub(crate) unknown_commands: UnknownCommands,
+    pub unknown_commands: UnknownCommands,
     /// Commands rejected for lack of memory. CONFIG RESETSTAT keeps them, because health depends on them.
-    pub(crate) oom: OomRejections,
+    pub oom: OomRejections,
     /// Connections accepted.
-    pub(crate) connections_received: AtomicU64,
+    pub connections_received: AtomicU64,
     /// Connections that ended.
-    pub(crate) connections_closed: AtomicU64,
+    pub connections_closed: AtomicU64,
     /// Connections refused by a limit.
-    pub(crate) connections_rejected: AtomicU64,
+    pub connections_rejected: AtomicU64,
     /// Connections that `protected-mode` has refused since startup.
-    pub(crate) protected_refusals: AtomicU64,
+    pub protected_refusals: AtomicU64,
     /// Commands run.
-    pub(crate) commands_processed: AtomicU64,
+    pub commands_processed: AtomicU64,
     /// Bytes read from clients.
-    pub(crate) input_bytes: AtomicU64,
+    pub input_bytes: AtomicU64,
     /// Bytes written to clients.
-    pub(crate) output_bytes: AtomicU64,
+    pub output_bytes: AtomicU64,
     /// Reads from sockets.
-    pub(crate) reads: AtomicU64,
+    pub reads: AtomicU64,
     /// Writes to sockets.
-    pub(crate) writes: AtomicU64,
+    pub writes: AtomicU64,
     /// Error replies.
-    pub(crate) error_replies: AtomicU64,
+    pub error_replies: AtomicU64,
     /// Commands answered `-UNKNOWN`.
-    pub(crate) unknown_outcomes: AtomicU64,
+    pub unknown_outcomes: AtomicU64,
     /// Requests that have failed only because their keys are on several shards.
-    pub(crate) cross_slot_refusals: AtomicU64,
+    pub cross_slot_refusals: AtomicU64,
     /// Clients disconnected because their requests exceeded `client-query-buffer-limit`.
-    pub(crate) query_limit_disconnections: AtomicU64,
+    pub query_limit_disconnections: AtomicU64,
     /// Clients disconnected because they left too many bytes of replies unread.
-    pub(crate) output_limit_disconnections: AtomicU64,
+    pub output_limit_disconnections: AtomicU64,
     /// Clients disconnected because the buffers of all clients together took too much memory.
-    pub(crate) evicted_clients: AtomicU64,
+    pub evicted_clients: AtomicU64,
     /// Milliseconds in which the data were above `maxmemory` and no key could go: in all, and since that began last.
-    pub(crate) exceeded_ms: [AtomicU64; 2],
+    pub exceeded_ms: [AtomicU64; 2],
     /// Failed logins and refused commands, by [`Reason`](crate::acl::Reason).
-    pub(crate) denials: [AtomicU64; 4],
+    pub denials: [AtomicU64; 4],
     /// Times that a connection was held because there was no leader.
-    pub(crate) holds: AtomicU64,
+    pub holds: AtomicU64,
     rates: Mutex<Rates>,
     /// The highest memory usage seen, in bytes.
     peak_bytes: AtomicU64,
     /// When it was seen, in seconds since the Unix epoch.
-    pub(crate) peak_time_s: AtomicU64,
+    pub peak_time_s: AtomicU64,
     /// The keyspace's counters at the last reset, because the keyspace does not reset them.
     baseline: Mutex<KeyspaceCounts>,
 }
@@ -130,7 +130,7 @@ struct Rates {
 const SAMPLES: usize = 16;
 
 /// How often [`PortStats::sample`] should be called.
-pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Counters of one command, for INFO.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -148,7 +148,7 @@ pub struct CommandStats {
 }
 
 impl PortStats {
-    pub(crate) fn new(index: &'static CommandIndex) -> PortStats {
+    pub fn new(index: &'static CommandIndex) -> PortStats {
         PortStats {
             index,
             commands: index.rows.iter().map(|_| CommandCounters::default()).collect(),
@@ -190,7 +190,7 @@ impl PortStats {
     }
 
     /// CONFIG RESETSTAT. `keyspace` holds the current counters of the keyspace.
-    pub(crate) fn reset(&self, keyspace: KeyspaceCounts) {
+    pub fn reset(&self, keyspace: KeyspaceCounts) {
         for counters in &self.commands {
             for counter in [&counters.calls, &counters.nanos, &counters.rejected, &counters.failed] {
                 counter.store(0, Ordering::Relaxed);
@@ -231,7 +231,7 @@ impl PortStats {
     }
 
     /// Notes whether the data were above `maxmemory` in the last `interval`.
-    pub(crate) fn record_fullness(&self, is_full: bool, interval: std::time::Duration) {
+    pub fn record_fullness(&self, is_full: bool, interval: std::time::Duration) {
         match is_full {
             true => self
                 .exceeded_ms
@@ -242,7 +242,7 @@ impl PortStats {
     }
 
     /// The keyspace's counters since the last reset.
-    pub(crate) fn since_reset(&self, keyspace: KeyspaceCounts) -> KeyspaceCounts {
+    pub fn since_reset(&self, keyspace: KeyspaceCounts) -> KeyspaceCounts {
         let baseline = *self.baseline.lock();
         KeyspaceCounts {
             hits: keyspace.hits.saturating_sub(baseline.hits),
@@ -256,7 +256,7 @@ impl PortStats {
     }
 
     /// Commands that were called, were refused or have failed.
-    pub(crate) fn commands(&self) -> impl Iterator<Item = CommandStats> {
+    pub fn commands(&self) -> impl Iterator<Item = CommandStats> {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         self.commands
             .iter()
@@ -272,7 +272,7 @@ impl PortStats {
     }
 
     /// For each command that was called: how long its calls took.
-    pub(crate) fn latencies(&self) -> impl Iterator<Item = (&'static str, Distribution)> {
+    pub fn latencies(&self) -> impl Iterator<Item = (&'static str, Distribution)> {
         let calls = |counters: &CommandCounters| counters.calls.load(Ordering::Relaxed);
         let called =
             self.commands.iter().zip(self.index.rows.iter()).filter(move |(counters, _)| calls(counters) > 0);
@@ -280,7 +280,7 @@ impl PortStats {
     }
 
     /// The highest memory usage seen, including `used_bytes`.
-    pub(crate) fn peak(&self, used_bytes: u64) -> u64 {
+    pub fn peak(&self, used_bytes: u64) -> u64 {
         let before = self.peak_bytes.fetch_max(used_bytes, Ordering::Relaxed);
         if used_bytes > before {
             self.peak_time_s.store(clock::wall_time().as_secs(), Ordering::Relaxed);
@@ -289,12 +289,12 @@ impl PortStats {
     }
 
     /// Number of error replies by error code.
-    pub(crate) fn errors(&self) -> Vec<(String, u64)> {
+    pub fn errors(&self) -> Vec<(String, u64)> {
         self.errors.lock().iter().map(|(code, count)| (code.to_owned(), count)).collect()
     }
 
     /// Recent commands, bytes received and bytes sent, per second.
-    pub(crate) fn rates(&self) -> [u64; 3] {
+    pub fn rates(&self) -> [u64; 3] {
         let rates = self.rates.lock();
         std::array::from_fn(|which| {
             rates.samples.iter().map(|sample| sample[which]).sum::<u64>() / SAMPLES as u64
@@ -329,7 +329,7 @@ impl PortStats {
     }
 
     /// Like [`errors`](Self::errors), but an `EXECABORT` counts as the error that caused it.
-    pub(crate) fn error_causes(&self) -> Vec<(String, u64)> {
+    pub fn error_causes(&self) -> Vec<(String, u64)> {
         let mut causes = BTreeMap::from_iter(self.errors());
         causes.remove("EXECABORT");
         for (code, count) in self.abort_causes.lock().iter() {
@@ -341,7 +341,7 @@ impl PortStats {
 
 /// Counts of one connection that are not added to the port's counters yet.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub struct Tally {
     commands: SmallVec<Count, 4>,
 }
 
@@ -376,20 +376,20 @@ impl Tally {
     }
 
     /// Counts `calls` calls that took `time` together, from dispatch to reply. For a write this includes the wait for a majority.
-    pub(crate) fn call(&mut self, command: &'static Command, calls: u64, time: Duration) {
+    pub fn call(&mut self, command: &'static Command, calls: u64, time: Duration) {
         let count = self.of(command);
         count.calls += calls;
         count.nanos += u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     }
 
     /// Notes that `calls` calls, which are counted already, took `time` each. LATENCY HISTOGRAM shows these times.
-    pub(crate) fn latency(&mut self, command: &'static Command, calls: u64, time: Duration) {
+    pub fn latency(&mut self, command: &'static Command, calls: u64, time: Duration) {
         self.of(command).times.push((time, calls));
     }
 
     /// Notes that a call, which is counted already, failed. If a memory limit kept it from running, it becomes
     /// a rejected call.
-    pub(crate) fn fail(&mut self, command: &'static Command, error: &[u8]) {
+    pub fn fail(&mut self, command: &'static Command, error: &[u8]) {
         let count = self.of(command);
         if !is_over_data_limit(error) {
             count.failed += 1;
@@ -403,7 +403,7 @@ impl Tally {
     }
 
     /// Counts a call that was refused before it ran.
-    pub(crate) fn reject(&mut self, command: &'static Command) {
+    pub fn reject(&mut self, command: &'static Command) {
         self.of(command).rejected += 1;
     }
 
@@ -419,7 +419,7 @@ impl Tally {
     }
 
     /// Adds all counts to the port's counters and resets them. Returns how many commands were called.
-    pub(crate) fn flush(&mut self, stats: &PortStats) -> u64 {
+    pub fn flush(&mut self, stats: &PortStats) -> u64 {
         let mut processed = 0;
         for count in self.commands.drain(..) {
             processed += count.calls;
@@ -455,13 +455,13 @@ impl Tally {
 }
 
 /// Counts an error reply by its code: `ERR`, `MOVED`, …
-pub(crate) fn count_error(stats: &PortStats, text: &[u8]) {
+pub fn count_error(stats: &PortStats, text: &[u8]) {
     count_relayed_error(stats, text);
     stats.report_error(text);
 }
 
 /// The same for an error that a server has counted, so that a proxy must not report it.
-pub(crate) fn count_relayed_error(stats: &PortStats, text: &[u8]) {
+pub fn count_relayed_error(stats: &PortStats, text: &[u8]) {
     stats.add_errors(text, 1);
     stats.oom.record_reply(text);
     stats.unknown_commands.record_reply(text);
@@ -471,11 +471,11 @@ pub(crate) fn count_relayed_error(stats: &PortStats, text: &[u8]) {
 mod tests {
     use super::*;
     use crate::command::lookup;
-    use crate::serve::COMMANDS;
+    use crate::process::COMMAND_SET;
 
     #[test]
     fn tallies_add_up() {
-        let stats = PortStats::new(&COMMANDS.stats);
+        let stats = PortStats::new(&COMMAND_SET.stats);
         let (get, set) = (lookup(b"get").unwrap(), lookup(b"set").unwrap());
         let mut tally = Tally::default();
         tally.call(get, 3, Duration::from_micros(6));
@@ -501,7 +501,7 @@ mod tests {
 
     #[test]
     fn an_aborted_transaction_also_counts_by_its_cause() {
-        let stats = PortStats::new(&COMMANDS.stats);
+        let stats = PortStats::new(&COMMAND_SET.stats);
         count_error(&stats, b"EXECABORT Transaction discarded because of: MISCONF disk full");
         assert_eq!(stats.errors(), [("EXECABORT".to_owned(), 1)]);
         assert_eq!(stats.error_causes(), [("MISCONF".to_owned(), 1)]);
@@ -512,7 +512,7 @@ mod tests {
 
     #[test]
     fn error_codes_are_counted_and_bounded() {
-        let stats = PortStats::new(&COMMANDS.stats);
+        let stats = PortStats::new(&COMMAND_SET.stats);
         count_error(&stats, b"ERR a b");
         count_error(&stats, b"ERR c");
         for n in 0..1_000 {
@@ -526,7 +526,7 @@ mod tests {
 
     #[test]
     fn rates_are_per_second() {
-        let stats = PortStats::new(&COMMANDS.stats);
+        let stats = PortStats::new(&COMMAND_SET.stats);
         let start = Instant::now();
         stats.sample(start + Duration::from_millis(1));
         for n in 1..=16 {

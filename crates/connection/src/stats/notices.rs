@@ -21,7 +21,7 @@ const MAX_SELECTING: usize = 32;
 
 /// What is wrong with a client.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Notice {
+pub enum Notice {
     /// Its SELECT was rejected, so it may use another database than it thinks.
     RejectedSelect,
     /// Its request has failed only because its keys are on several shards.
@@ -36,7 +36,7 @@ pub(crate) enum Notice {
 
 impl Notice {
     /// The subcommand of KVORUM with which a proxy reports it. A proxy's Sentinel port rejects nobody.
-    pub(crate) fn subcommand(self) -> Option<&'static [u8]> {
+    pub fn subcommand(self) -> Option<&'static [u8]> {
         match self {
             Notice::RejectedSelect => Some(b"REJECTED-SELECT"),
             Notice::RefusedAcrossSlots => Some(b"REFUSED-ACROSS-SLOTS"),
@@ -70,7 +70,7 @@ impl Notice {
 
 /// The time and the client of the last notice of each kind.
 #[derive(Debug, Default)]
-pub(crate) struct Notices {
+pub struct Notices {
     last: [Mutex<Option<(Instant, String)>>; 5],
     /// The distinct clients whose SELECT was rejected, oldest first. They never expire, because a connection selects
     /// only once.
@@ -80,7 +80,7 @@ pub(crate) struct Notices {
 impl Notices {
     /// Logs a notice, unless another one of its kind was just logged. Returns whether it did, or has learned of
     /// another client.
-    pub(crate) fn record(&self, notice: Notice, client: &[u8]) -> bool {
+    pub fn record(&self, notice: Notice, client: &[u8]) -> bool {
         let client = client[..client.len().min(MAX_BYTES)].escape_ascii().to_string();
         let is_new = matches!(notice, Notice::RejectedSelect) && self.add_selecting(&client);
         let mut last = self.last[notice as usize].lock();
@@ -107,12 +107,12 @@ impl Notices {
     }
 
     /// The distinct clients whose SELECT was rejected, oldest first.
-    pub(crate) fn rejected_selects(&self) -> Vec<String> {
+    pub fn rejected_selects(&self) -> Vec<String> {
         self.selecting.lock().iter().cloned().collect()
     }
 
     /// The client of the last notice of this kind, if that is recent.
-    pub(crate) fn recent(&self, notice: Notice) -> Option<String> {
+    pub fn recent(&self, notice: Notice) -> Option<String> {
         self.last[notice as usize]
             .lock()
             .as_ref()

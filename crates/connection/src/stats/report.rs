@@ -16,14 +16,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The maximum size of a report in JSON.
-pub(crate) const MAX_REPORT_BYTES: usize = 1 << 20;
+pub const MAX_REPORT_BYTES: usize = 1 << 20;
 /// The most that one report adds to a counter, so that no sum overflows.
 const MAX_COUNT: u64 = 1 << 28;
 
 /// The counts since the previous report.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ProxyReport {
+pub struct ProxyReport {
     commands: BTreeMap<Cow<'static, str>, ReportedCommand>,
     errors: ErrorCounts,
     abort_causes: ErrorCounts,
@@ -76,7 +76,7 @@ impl PendingReport {
 /// The proxy's half. These methods do nothing on a server.
 impl PortStats {
     /// Makes this the port of a proxy. `is_local` selects the server commands that never reach a server.
-    pub(crate) fn start_reporting(&self, is_local: fn(&Command) -> bool) {
+    pub fn start_reporting(&self, is_local: fn(&Command) -> bool) {
         self.pending_report.get_or_init(|| PendingReport { is_local, report: Mutex::default() });
     }
 
@@ -120,11 +120,11 @@ impl PortStats {
         });
     }
 
-    pub(crate) fn has_report(&self) -> bool {
+    pub fn has_report(&self) -> bool {
         self.pending_report.get().is_some_and(|pending| *pending.report.lock() != ProxyReport::default())
     }
 
-    pub(crate) fn take_report(&self) -> ProxyReport {
+    pub fn take_report(&self) -> ProxyReport {
         let pending = self.pending_report.get();
         pending.map(|pending| std::mem::take(&mut *pending.report.lock())).unwrap_or_default()
     }
@@ -180,7 +180,7 @@ impl PortStats {
     }
 
     /// The part of [`error_causes`](Self::error_causes) that proxies have reported.
-    pub(crate) fn reported_causes(&self) -> Vec<(String, u64)> {
+    pub fn reported_causes(&self) -> Vec<(String, u64)> {
         self.reported_causes.lock().iter().map(|(code, count)| (code.to_owned(), count)).collect()
     }
 }
@@ -194,8 +194,9 @@ fn valid_errors(errors: &ErrorCounts) -> impl Iterator<Item = (&[u8], u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{lookup, role::proxy::is_counted_locally, table};
-    use crate::serve::COMMANDS;
+    use crate::command::role::relay::is_counted_locally;
+    use crate::command::{lookup, table};
+    use crate::process::COMMAND_SET;
     use crate::stats::{CommandStats, Tally};
 
     #[test]
@@ -207,7 +208,7 @@ mod tests {
                 "errors":{{"ERR":{most},"A\r\nrole:slave":1,"":1}},"unknown_commands":{{"{}":1}}}}"#,
             "X".repeat(1000)
         );
-        let stats = PortStats::new(&COMMANDS.stats);
+        let stats = PortStats::new(&COMMAND_SET.stats);
         stats.add_report(&serde_json::from_str(&json).unwrap(), true);
         let micros = MAX_COUNT * (histogram::MOST_NS / 1000);
         let ping = CommandStats { name: "ping", calls: MAX_COUNT, micros, rejected: 0, failed: 0 };
@@ -220,7 +221,7 @@ mod tests {
 
     #[test]
     fn the_largest_report_of_a_proxy_is_accepted() {
-        let stats = PortStats::new(&COMMANDS.stats);
+        let stats = PortStats::new(&COMMAND_SET.stats);
         stats.start_reporting(is_counted_locally);
         let mut tally = Tally::default();
         for row in table().rows() {

@@ -19,18 +19,18 @@ pub(crate) const REDACTED: &[u8] = b"(redacted)";
 
 /// A command that ran for long.
 #[derive(Debug)]
-pub(crate) struct SlowCommand {
+pub struct SlowCommand {
     /// The command.
-    pub(crate) command: &'static Command,
+    pub command: &'static Command,
     /// Its shortened arguments.
     args: Vec<Vec<u8>>,
     /// How long it ran.
-    pub(crate) took: Duration,
+    pub took: Duration,
 }
 
 impl SlowCommand {
     /// Shortens the arguments and removes secrets.
-    pub(crate) fn new(command: &'static Command, args: Args<'_>, took: Duration) -> SlowCommand {
+    pub fn new(command: &'static Command, args: Args<'_>, took: Duration) -> SlowCommand {
         let shown = if args.len() > MAX_ARGS { MAX_ARGS - 1 } else { args.len() };
         let mut kept: Vec<Vec<u8>> = (0..shown)
             .map(|n| if is_secret(command, args, n) { REDACTED.to_vec() } else { cut(args[n]) })
@@ -59,11 +59,11 @@ pub(crate) fn is_secret(command: &Command, args: Args<'_>, n: usize) -> bool {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlowLogEntry {
     /// Number of the entry, never used twice by the same port.
-    pub(crate) id: u64,
+    pub id: u64,
     /// When the command ended, in seconds since the Unix epoch.
     pub at_s: u64,
     /// The same in microseconds, to merge the logs of several ports.
-    pub(crate) at_us: u64,
+    pub at_us: u64,
     /// How long it ran.
     pub took: Duration,
     /// Its shortened arguments.
@@ -78,7 +78,7 @@ pub struct SlowLogEntry {
 
 /// The slow log.
 #[derive(Debug, Default)]
-pub(crate) struct SlowLog(Mutex<Entries>);
+pub struct SlowLog(Mutex<Entries>);
 
 #[derive(Debug, Default)]
 struct Entries {
@@ -89,14 +89,7 @@ struct Entries {
 
 impl SlowLog {
     /// Adds a command, and removes the oldest entries if there are more than `most`.
-    pub(crate) fn push(
-        &self,
-        slow: SlowCommand,
-        peer: SocketAddr,
-        proxy: Option<IpAddr>,
-        name: &[u8],
-        most: usize,
-    ) {
+    pub fn push(&self, slow: SlowCommand, peer: SocketAddr, proxy: Option<IpAddr>, name: &[u8], most: usize) {
         if slow.command.transaction || slow.command.flags.has(Flags::SKIP_SLOWLOG) {
             return;
         }
@@ -120,29 +113,29 @@ impl SlowLog {
     }
 
     /// The newest entries, newest first.
-    pub(crate) fn newest(&self, count: usize) -> Vec<SlowLogEntry> {
+    pub fn newest(&self, count: usize) -> Vec<SlowLogEntry> {
         self.0.lock().list.iter().take(count).cloned().collect()
     }
 
     /// Number of commands since then, in seconds since the Unix epoch, that ran for at least so long.
-    pub(crate) fn count_since(&self, at_s: u64, least: Duration) -> u64 {
+    pub fn count_since(&self, at_s: u64, least: Duration) -> u64 {
         let entries = self.0.lock();
         let recent = entries.list.iter().take_while(|entry| entry.at_s >= at_s);
         recent.filter(|entry| entry.took >= least).count() as u64
     }
 
     /// Number of entries that were ever added.
-    pub(crate) fn added(&self) -> u64 {
+    pub fn added(&self) -> u64 {
         self.0.lock().next_id
     }
 
     /// Number of entries.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.0.lock().list.len()
     }
 
     /// Removes all entries; their numbers are not used again.
-    pub(crate) fn reset(&self) {
+    pub fn reset(&self) {
         self.0.lock().list.clear();
     }
 }

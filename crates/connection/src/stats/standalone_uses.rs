@@ -4,7 +4,7 @@ use super::clock;
 use kvorum_cluster::Mode;
 use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{Args, Command, DATABASES, Flags};
-use kvorum_node::{ClientUse, StandaloneFeature};
+use kvorum_replica::{ClientUse, StandaloneFeature};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,13 +17,13 @@ const SAMPLED_BATCHES: u64 = 61;
 
 /// The time of each client's last use of each feature.
 #[derive(Debug, Default)]
-pub(crate) struct StandaloneUses {
+pub struct StandaloneUses {
     uses: Mutex<BTreeMap<StandaloneFeature, BTreeMap<String, Instant>>>,
     is_cluster_mode: AtomicBool,
 }
 
 impl StandaloneUses {
-    pub(crate) fn follow_mode(&self, mode: Mode) {
+    pub fn follow_mode(&self, mode: Mode) {
         self.is_cluster_mode.store(mode == Mode::Cluster, Ordering::Relaxed);
     }
 
@@ -33,7 +33,7 @@ impl StandaloneUses {
     }
 
     #[cold]
-    pub(crate) fn record(&self, feature: StandaloneFeature, client: String) {
+    pub fn record(&self, feature: StandaloneFeature, client: String) {
         let mut uses = self.uses.lock();
         let clients = uses.entry(feature).or_default();
         clients.insert(client, clock::now());
@@ -44,7 +44,7 @@ impl StandaloneUses {
         }
     }
 
-    pub(crate) fn list(&self) -> Vec<ClientUse> {
+    pub fn list(&self) -> Vec<ClientUse> {
         let mut list = Vec::new();
         for (&feature, clients) in &*self.uses.lock() {
             for (client, at) in clients {
@@ -57,12 +57,12 @@ impl StandaloneUses {
 
 /// The features that the commands of one batch have used, one bit for each.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct UsedFeatures(u16);
+pub struct UsedFeatures(u16);
 
 impl UsedFeatures {
     /// Adds a request of the batch with this number.
     #[inline]
-    pub(crate) fn add_request(&mut self, command: &Command, db: u16, args: Args<'_>, batch: u64) {
+    pub fn add_request(&mut self, command: &Command, db: u16, args: Args<'_>, batch: u64) {
         self.add_command(command, db, args);
         if command.transaction && transaction::databases(args).any(|other| other != db) {
             self.add(StandaloneFeature::OtherDatabase);
@@ -99,13 +99,13 @@ impl UsedFeatures {
         self.0 |= 1 << feature as u8;
     }
 
-    pub(crate) fn extend(&mut self, other: UsedFeatures) {
+    pub fn extend(&mut self, other: UsedFeatures) {
         self.0 |= other.0;
     }
 
     /// Records them for a client, which is described only if there are any.
     #[inline]
-    pub(crate) fn record(self, uses: &StandaloneUses, client: impl Fn() -> String) {
+    pub fn record(self, uses: &StandaloneUses, client: impl Fn() -> String) {
         use StandaloneFeature::{AcrossSlots, AllKeys, KeyPattern, OtherDatabase, ScriptCommand};
         if self.0 == 0 || !uses.are_needed() {
             return;

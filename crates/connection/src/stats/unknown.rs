@@ -16,7 +16,7 @@ const MAX_NAME_CHARS: usize = 40;
 
 /// The unknown commands of a port.
 #[derive(Debug, Default)]
-pub(crate) struct UnknownCommands(Mutex<BTreeMap<String, u64>>);
+pub struct UnknownCommands(Mutex<BTreeMap<String, u64>>);
 
 impl UnknownCommands {
     /// Counts an error reply if it is about an unknown command or subcommand.
@@ -34,11 +34,11 @@ impl UnknownCommands {
         self.0.lock().clear();
     }
 
-    pub(crate) fn counts(&self) -> BTreeMap<String, u64> {
+    pub fn counts(&self) -> BTreeMap<String, u64> {
         self.0.lock().clone()
     }
 
-    pub(crate) fn feature_probes(&self) -> u64 {
+    pub fn feature_probes(&self) -> u64 {
         self.0.lock().get(FEATURE_PROBE).copied().unwrap_or(0)
     }
 }

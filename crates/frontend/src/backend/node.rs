@@ -1,21 +1,21 @@
 //! The backend of a port that has one of the node's replicas.
 
-use super::admin::{RaftStatus, ReplicaAdmin, Saver};
-use super::{Backend, Failure, own};
-use crate::client::auth::change::{UserStore, store_of};
-use crate::port::moves::await_owners;
-use crate::port::outcome::BatchOutcome;
-use crate::route;
-use crate::stats::clock;
-use crate::stats::keyspace::KeyspaceStats;
+use crate::users::offer::store_of;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, SettingValues, View};
+use kvorum_connection::client::auth::change::UserStore;
+use kvorum_connection::port::backend::admin::{RaftStatus, ReplicaAdmin, Saver};
+use kvorum_connection::port::backend::{Backend, Failure, own};
+use kvorum_connection::port::outcome::BatchOutcome;
+use kvorum_connection::port::pause::ScriptFlags;
+use kvorum_connection::route;
+use kvorum_connection::stats::clock;
+use kvorum_connection::stats::keyspace::KeyspaceStats;
+use kvorum_keyspace::command::declares_no_writes;
 use kvorum_keyspace::{Keyspace, Slot};
-use kvorum_node::{
-    Batch, ForwardError, ForwardedClient, LeaderTransferError, Node, Publication, ReadError, Role, Shard,
-    SnapshotStats,
-};
+use kvorum_node::{ForwardError, ForwardedClient, Node, Role, Shard, SubmitError};
+use kvorum_replica::{Batch, LeaderTransferError, Publication, ReadError};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -27,7 +27,7 @@ const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub(crate) struct NodeBackend {
     node: Node,
-    shard: Shard,
+    pub(crate) shard: Shard,
     view: watch::Receiver<Option<Arc<View>>>,
 }
 
@@ -85,7 +85,7 @@ impl Backend for NodeBackend {
     ) -> impl Future<Output = Result<Box<BatchOutcome>, Failure>> + Send + 'static {
         let (node, shard) = (self.node.clone(), self.shard.clone());
         async move {
-            let out = own(shard.submit(batch, out).await?);
+            let out = own(shard.submit(batch, out).await.map_err(failure_of)?);
             if out.has_unserved() {
                 Box::pin(await_owners(&node, &shard, out.unserved_slots())).await;
             }
@@ -163,6 +163,18 @@ impl Backend for NodeBackend {
         })
     }
 
+    fn has_data(&self) -> bool {
+        true
+    }
+
+    fn scripts(&self, _: bool) -> Option<ScriptFlags> {
+        Some(script_flags(self.shard.clone()))
+    }
+
+    fn dead_leaders_replaced(&self) -> BoxFuture<'static, ()> {
+        dead_leaders_replaced(self.node.clone())
+    }
+
     fn admin(&self) -> &dyn ReplicaAdmin {
         self
     }
@@ -203,8 +215,8 @@ impl ReplicaAdmin for NodeBackend {
         self.shard.with_keyspace(KeyspaceStats::of)
     }
 
-    fn snapshots(&self) -> SnapshotStats {
-        self.shard.snapshot_stats()
+    fn snapshots_built(&self) -> u64 {
+        self.shard.snapshot_stats().built
     }
 
     fn set_active_expire(&self, on: bool) {
@@ -257,7 +269,7 @@ impl ReplicaAdmin for NodeBackend {
 }
 
 /// Resolves when the node's view changes.
-pub(super) fn next_view(mut view: watch::Receiver<Option<Arc<View>>>) -> BoxFuture<'static, ()> {
+pub(crate) fn next_view(mut view: watch::Receiver<Option<Arc<View>>>) -> BoxFuture<'static, ()> {
     view.mark_unchanged();
     async move {
         // The node has stopped, so there will be no other leader.
@@ -266,4 +278,59 @@ pub(super) fn next_view(mut view: watch::Receiver<Option<Arc<View>>>) -> BoxFutu
         }
     }
     .boxed()
+}
+
+pub(crate) fn failure_of(error: SubmitError) -> Failure {
+    let refused = |text: &'static str| Failure::Refused(text.into());
+    match error {
+        SubmitError::NotLeader(batch, _) => Failure::NotLeader(batch),
+        SubmitError::Unknown => Failure::Unknown,
+        SubmitError::TimedOut | SubmitError::SessionClosed => Failure::NotRun,
+        SubmitError::CrossSlot(index) => Failure::CrossSlot(index),
+        SubmitError::TooLarge => refused("ERR the command is larger than 1 GiB"),
+        SubmitError::NeedsUpgrade(level) => Failure::Refused(kvorum_cluster::needs_upgrade(level).into()),
+        SubmitError::OutOfMemory => {
+            refused("OOM command not allowed when used memory would be > 'server-memory'.")
+        }
+        SubmitError::Busy(text) => refused(text),
+        SubmitError::NoSpace => {
+            refused("MISCONF The disk is full, and so is the reserve for commands that free space.")
+        }
+    }
+}
+
+/// Looks up the flags of scripts in this replica.
+pub(crate) fn script_flags(shard: Shard) -> ScriptFlags {
+    Box::new(move |command, args| shard.with_keyspace(|keyspace| declares_no_writes(keyspace, command, args)))
+}
+
+pub(crate) fn dead_leaders_replaced(node: Node) -> BoxFuture<'static, ()> {
+    async move { node.dead_leaders_replaced().await }.boxed()
+}
+
+/// After this time, a client that waits for the owner of a slot gets a definite error.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A replica that gets slots changes no view, so it is looked at this often.
+const OWNER_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Delays MOVED for slots that a replica has refused, until their new leader is known. An earlier reply would send the
+/// client back to the old owner.
+pub(crate) async fn await_owners(node: &Node, shard: &Shard, slots: Vec<Slot>) {
+    let mut views = node.views();
+    let waiting = async {
+        for slot in slots {
+            loop {
+                let Some(view) = views.borrow_and_update().clone() else { return };
+                let owner = view.topology.shard_of_slot(slot);
+                if owner.is_none_or(|owner| {
+                    view.leader(owner).is_some() && (owner.id != shard.id() || shard.owns(slot))
+                }) {
+                    break;
+                }
+                let _ = tokio::time::timeout(OWNER_INTERVAL, views.changed()).await;
+            }
+        }
+    };
+    let _ = tokio::time::timeout(OWNER_TIMEOUT, waiting).await;
 }

@@ -3,20 +3,26 @@
 //! Contract: a vacant port holds no data. It has a replica ID that no topology contains, so routing redirects
 //! every command with keys. CLUSTER SLOTS and pub/sub work; commands on a whole shard get an error.
 
-use super::admin::{RaftStatus, ReplicaAdmin, Saver};
-use super::node::{NodeBackend, next_view};
-use super::{Backend, Failure};
-use crate::client::auth::change::{UserStore, store_of};
-use crate::port::outcome::BatchOutcome;
-use crate::port::state::PortState;
-use crate::stats::keyspace::KeyspaceStats;
+use super::node::{NodeBackend, dead_leaders_replaced, next_view, script_flags};
+use crate::pubsub::events::PortListener;
+use crate::users::offer::store_of;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use kvorum_cluster::{ReplicaId, SettingValues, View};
+use kvorum_cluster::{ReplicaId, SettingValues, ShardId, View};
+use kvorum_connection::client::auth::change::UserStore;
+use kvorum_connection::port::backend::admin::{RaftStatus, ReplicaAdmin, Saver};
+use kvorum_connection::port::backend::{Backend, Failure};
+use kvorum_connection::port::outcome::BatchOutcome;
+use kvorum_connection::port::pause::ScriptFlags;
+use kvorum_connection::port::state::PortState;
+use kvorum_connection::port::{PortContext, ServerContext};
+use kvorum_connection::stats::keyspace::KeyspaceStats;
 use kvorum_keyspace::Slot;
-use kvorum_node::{
-    Batch, ChangeListener, LeaderTransferError, Node, Publication, ReadError, Shard, SnapshotStats,
-};
+use kvorum_node::{ChangeListener, Node, Shard};
+use kvorum_replica::{Batch, LeaderTransferError, Publication, ReadError};
+use parking_lot::RwLock;
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -26,7 +32,7 @@ const NO_REPLICA: ReplicaId = ReplicaId(0);
 
 /// What is behind a client port of a cluster member: a replica, or only the server.
 pub(crate) struct PortBackend {
-    node: Node,
+    pub(crate) node: Node,
     replica: Option<NodeBackend>,
 }
 
@@ -34,6 +40,10 @@ impl PortBackend {
     /// The node must have a view of its cluster.
     pub(crate) fn new(node: &Node, shard: Option<Shard>) -> PortBackend {
         PortBackend { node: node.clone(), replica: shard.map(|shard| NodeBackend::new(node, shard)) }
+    }
+
+    pub(crate) fn shard(&self) -> Option<&Shard> {
+        Some(&self.replica.as_ref()?.shard)
     }
 
     /// Kills the long scripts and functions that run now.
@@ -54,31 +64,70 @@ impl PortBackend {
     }
 }
 
-impl PortState<PortBackend> {
+/// The open client ports by shard.
+pub(crate) type OpenPorts = Arc<RwLock<BTreeMap<ShardId, Arc<PortState<PortBackend>>>>>;
+
+/// The endpoint of a server, until it shuts down.
+pub(crate) fn endpoint_of(server: &ServerContext) -> Option<Arc<PortState<PortBackend>>> {
+    (server.all_ports.endpoint()? as Arc<dyn Any + Send + Sync>).downcast().ok()
+}
+
+/// What the commands of a server can reach beyond the [`Backend`] of their port.
+pub(crate) trait OnServer<'a> {
+    /// `None` until the server belongs to a cluster.
+    fn node(&self) -> Option<&'a Node>;
+
+    /// The node's handle of the port's replica, for commands that use its data in several steps.
+    fn shard(&self) -> Option<Shard>;
+}
+
+impl<'a> OnServer<'a> for PortContext<'a> {
+    fn node(&self) -> Option<&'a Node> {
+        Some(&(self.replica? as &dyn Any).downcast_ref::<PortBackend>()?.node)
+    }
+
+    fn shard(&self) -> Option<Shard> {
+        let replica = self.replica?.id();
+        self.node()?.shards_here().into_iter().find(|shard| shard.replica() == replica)
+    }
+}
+
+/// Changes which replica is behind a port.
+pub(crate) trait Tenancy {
     /// Puts the replica of a shard behind the port. Returns false if it is there already.
-    pub(crate) fn occupy(&self, node: &Node, shard: &Shard) -> bool {
+    fn occupy(&self, node: &Node, shard: &Shard) -> bool;
+
+    /// Gives a port that never has a replica its backend, once the server belongs to a cluster.
+    fn join_cluster(&self, node: &Node);
+
+    fn is_vacant(&self) -> bool;
+
+    /// Lets go of the replica. Connections stay open, except those that rely on its invalidations.
+    fn vacate(&self, node: &Node);
+}
+
+impl Tenancy for PortState<PortBackend> {
+    fn occupy(&self, node: &Node, shard: &Shard) -> bool {
         if self.replica().is_some_and(|replica| replica.id() == shard.replica()) {
             return false;
         }
         self.port.group.store(shard.group_id(), Ordering::Relaxed);
-        shard.set_change_listener(Arc::clone(&self.port) as Arc<dyn ChangeListener>);
+        shard.set_change_listener(Arc::new(PortListener(Arc::clone(&self.port))));
         self.set_replica(PortBackend::new(node, Some(shard.clone())));
         true
     }
 
-    /// Gives a port that never has a replica its backend, once the server belongs to a cluster.
-    pub(crate) fn join_cluster(&self) {
-        if let Some(node) = self.node().filter(|node| self.replica().is_none() && node.view().is_some()) {
+    fn join_cluster(&self, node: &Node) {
+        if self.replica().is_none() && node.view().is_some() {
             self.set_replica(PortBackend::new(node, None));
         }
     }
 
-    pub(crate) fn is_vacant(&self) -> bool {
+    fn is_vacant(&self) -> bool {
         self.replica().is_some_and(|backend| backend.replica.is_none())
     }
 
-    /// Lets go of the replica. Connections stay open, except those that rely on its invalidations.
-    pub(crate) fn vacate(&self, node: &Node) {
+    fn vacate(&self, node: &Node) {
         self.set_replica(PortBackend::new(node, None));
         self.port.tracking.lost();
         for client in self.port.clients.all() {
@@ -168,6 +217,21 @@ impl Backend for PortBackend {
         self.or_ready((), |replica| replica.await_new_owner(slot))
     }
 
+    fn has_data(&self) -> bool {
+        self.replica.is_some()
+    }
+
+    fn scripts(&self, of_any_replica: bool) -> Option<ScriptFlags> {
+        // An endpoint is paused only in standalone mode, which has one shard.
+        let shard =
+            if of_any_replica { self.node.shards_here().into_iter().next() } else { self.shard().cloned() };
+        shard.map(script_flags)
+    }
+
+    fn dead_leaders_replaced(&self) -> BoxFuture<'static, ()> {
+        dead_leaders_replaced(self.node.clone())
+    }
+
     fn admin(&self) -> &dyn ReplicaAdmin {
         self
     }
@@ -191,8 +255,8 @@ impl ReplicaAdmin for PortBackend {
         self.or_default(ReplicaAdmin::keyspace)
     }
 
-    fn snapshots(&self) -> SnapshotStats {
-        self.or_default(ReplicaAdmin::snapshots)
+    fn snapshots_built(&self) -> u64 {
+        self.or_default(ReplicaAdmin::snapshots_built)
     }
 
     fn set_active_expire(&self, on: bool) {

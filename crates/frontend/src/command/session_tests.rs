@@ -1,15 +1,17 @@
 //! Conversations of real clients with a session, without sockets. The requests are taken from the source code of each
 //! client. The replies are those of Redis 8.6.
 
-use super::{Action, Session};
-use crate::command::{Next, lookup};
-use crate::port::backend::Backend;
-use crate::port::outcome::BatchOutcome;
-use crate::port::{Port, PortContext};
-use crate::testing::{MODULE_LIST, Scripted, port};
+use crate::command::role::session_of;
+use crate::testing::port;
 use kvorum_cluster::{Mode, ServerId, ShardId};
+use kvorum_connection::command::session::{Action, Session};
+use kvorum_connection::command::{Next, lookup};
+use kvorum_connection::port::backend::Backend;
+use kvorum_connection::port::outcome::BatchOutcome;
+use kvorum_connection::port::{Port, PortContext};
+use kvorum_connection::testing::{MODULE_LIST, Scripted};
 use kvorum_keyspace::Sink;
-use kvorum_node::Batch;
+use kvorum_replica::Batch;
 use kvorum_resp::{RequestDecoder, RequestLimits, RespSink};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +32,7 @@ impl Conversation {
         let port = port();
         let client =
             port.clients.enter("127.0.0.1:50000".parse().unwrap(), "127.0.0.1:7000".parse().unwrap(), 8);
-        Conversation { runtime, replica, session: Session::new(client, &port), port }
+        Conversation { runtime, replica, session: session_of(client, &port), port }
     }
 
     fn cluster() -> Conversation {
@@ -55,7 +57,6 @@ impl Conversation {
             let context = PortContext {
                 port: &self.port,
                 replica: self.replica.as_ref().map(|replica| replica as &dyn Backend),
-                node: None,
             };
             self.session.begin();
             let next = match self.session.on_request(&args, &self.port) {
@@ -302,7 +303,9 @@ fn tracking_is_off_and_no_client_is_blocked_at_first() {
         "CLIENT TRACKINGINFO",
         "%3\r\n$5\r\nflags\r\n~1\r\n$3\r\noff\r\n$8\r\nredirect\r\n:-1\r\n$8\r\nprefixes\r\n*0\r\n",
     );
-    for container in crate::command::table().commands().iter().filter(|row| !row.subcommands.is_empty()) {
+    for container in
+        kvorum_connection::command::table().commands().iter().filter(|row| !row.subcommands.is_empty())
+    {
         let name = container.name.to_ascii_uppercase();
         let mut out = RespSink::default();
         kvorum_keyspace::command::help::write(container, &mut out);
@@ -699,7 +702,7 @@ fn saves_are_snapshots_one_at_a_time() {
             && info.contains("\r\nrdb_last_bgsave_status:err\r\n"),
         "{info}"
     );
-    let before = crate::stats::clock::wall_time().as_secs() - 60;
+    let before = kvorum_connection::stats::clock::wall_time().as_secs() - 60;
     let last: u64 = client.say("LASTSAVE").trim_matches(|c| ":\r\n".contains(c)).parse().unwrap();
     assert!(last > before);
 }
@@ -812,7 +815,7 @@ fn debug_is_for_clients_of_this_machine() {
     ]);
     let away =
         client.port.clients.enter("192.0.2.1:50000".parse().unwrap(), "127.0.0.1:7000".parse().unwrap(), -1);
-    client.session = Session::new(away, &client.port);
+    client.session = session_of(away, &client.port);
     assert!(client.say("DEBUG SLEEP 0").starts_with("-ERR DEBUG command not allowed."));
     client.expect("CONFIG GET enable-debug-command", "*2\r\n$20\r\nenable-debug-command\r\n$5\r\nlocal\r\n");
 }
@@ -925,7 +928,7 @@ fn info_has_one_colon_a_line() {
 #[test]
 fn info_says_how_long_keys_live_on_average() {
     let mut client = Conversation::standalone();
-    let now_ms = u64::try_from(crate::stats::clock::wall_time().as_millis()).unwrap();
+    let now_ms = u64::try_from(kvorum_connection::stats::clock::wall_time().as_millis()).unwrap();
     let mut batch = Batch::default();
     for (key, ttl_ms) in [("a", 100_000), ("b", 300_000)] {
         let deadline = (now_ms + ttl_ms).to_string();

@@ -4,18 +4,19 @@
 //! shown them to monitors.
 
 use super::submission::InOwnTask;
-use super::{BatchCaller, BatchTimes, CommandRuns, Entrance, execute};
-use crate::acl::{Login, User};
-use crate::client::{Client, Clients};
-use crate::port::backend::Failure;
-use crate::port::outcome::BatchOutcome;
-use crate::port::{OpenPort, Port};
-use crate::route;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use kvorum_cluster::StoredUser;
+use kvorum_connection::acl::{Login, User};
+use kvorum_connection::client::{Client, Clients};
+use kvorum_connection::executor::{BatchCaller, BatchTimes, CommandRuns, Entrance, execute};
+use kvorum_connection::port::backend::Failure;
+use kvorum_connection::port::outcome::BatchOutcome;
+use kvorum_connection::port::{OpenPort, Port};
+use kvorum_connection::route;
 use kvorum_keyspace::command::series::is_search_part;
-use kvorum_node::{Batch, ForwardError, ForwardedClient, ForwardedReplies, Node, RunsForwarded, Shard};
+use kvorum_node::{ForwardError, ForwardedClient, Node, RunsForwarded, Shard};
+use kvorum_replica::{Batch, ForwardedReplies};
 use kvorum_resp::Protocol;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //! Reads that wait for a quorum, lock or pause all finish before a reply is sent. While memory is scarce, a
 //! large reply is therefore postponed if the link already has one, and the endpoint sends its batch again.
 
-use crate::limits::allowance::Allowance;
+use kvorum_connection::limits::allowance::Allowance;
 use kvorum_resp::BufferMeter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

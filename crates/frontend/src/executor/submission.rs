@@ -1,83 +1,24 @@
-//! Hands a batch to its replica. The ways differ in which task may wait, and in where the replies go.
+//! Hands a batch of a link or of another server to its shard.
 
 use super::large_replies::LargeReplies;
-use crate::limits::allowance::Allowance;
-use crate::port::backend::{Backend, Failure, own};
-use crate::port::outcome::BatchOutcome;
+use crate::backend::node::{failure_of, script_flags};
 use kvorum_cluster::ShardId;
-use kvorum_keyspace::{Sink, Slot};
-use kvorum_node::{Batch, ReadError, Shard};
+use kvorum_connection::executor::submission::Submission;
+use kvorum_connection::limits::allowance::Allowance;
+use kvorum_connection::port::backend::{Backend, Failure, own};
+use kvorum_connection::port::outcome::BatchOutcome;
+use kvorum_connection::port::pause::ScriptFlags;
+use kvorum_keyspace::Slot;
+use kvorum_node::Shard;
+use kvorum_replica::{Batch, ReadError};
 use kvorum_resp::RespSink;
 use std::mem::take;
-use std::ops::DerefMut;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Reads for an endpoint end early when their replies reach this size. The endpoint sends the rest again.
 const READ_REPLY_BYTES: usize = 1 << 20;
-
-/// A replica, and the sink for the replies of one batch.
-pub(crate) trait Submission {
-    type Sink: DerefMut<Target = BatchOutcome>;
-
-    /// The replica that tells a pause which scripts only read. Without one, all of them are held.
-    fn shard(&self) -> Option<&Shard> {
-        None
-    }
-
-    /// Only [`execute`](super::execute) calls this.
-    fn run(self, batch: &mut Batch) -> impl Future<Output = Result<Self::Sink, Failure>> + Send;
-}
-
-/// Queues a batch behind the earlier ones of its connection, so that even a read sees their writes.
-pub(crate) struct Pipelined<'a, R> {
-    pub(crate) replica: &'a R,
-    pub(crate) out: Box<BatchOutcome>,
-}
-
-impl<R: Backend> Submission for Pipelined<'_, R> {
-    type Sink = Box<BatchOutcome>;
-
-    fn run(self, batch: &mut Batch) -> impl Future<Output = Result<Self::Sink, Failure>> + Send {
-        self.replica.submit(take(batch), self.out)
-    }
-}
-
-/// Reads into the output buffer of a connection that has no earlier request pending.
-pub(crate) struct DirectRead<'a, R> {
-    pub(crate) replica: &'a R,
-    /// On a follower: a time by which all requests had arrived.
-    pub(crate) on_follower: Option<Instant>,
-    pub(crate) out: &'a mut BatchOutcome,
-}
-
-impl<'a, R: Backend> Submission for DirectRead<'a, R> {
-    type Sink = &'a mut BatchOutcome;
-
-    async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
-        let read = match self.on_follower {
-            Some(arrived) => self.replica.read_on_follower(batch, arrived, self.out).await,
-            None => self.replica.read(batch, self.out).await,
-        };
-        match read {
-            Ok(()) => {}
-            Err(
-                ReadError::NotLeader
-                | ReadError::SessionClosed
-                | ReadError::SlotLocked
-                | ReadError::CrossSlot(_),
-            ) => return Err(Failure::NotRun),
-            Err(ReadError::TooStale) => {
-                for _ in 0..batch.len() {
-                    self.out.error(kvorum_node::MASTER_DOWN.as_bytes());
-                }
-            }
-        }
-        Ok(self.out)
-    }
-}
 
 /// Reads without waiting for anything, or fails with [`Failure::NotRun`].
 pub(crate) struct ImmediateRead<'a> {
@@ -104,13 +45,13 @@ pub(crate) struct InOwnTask<'a> {
 impl Submission for InOwnTask<'_> {
     type Sink = Box<BatchOutcome>;
 
-    fn shard(&self) -> Option<&Shard> {
-        Some(self.shard)
+    fn scripts(&self) -> Option<ScriptFlags> {
+        Some(script_flags(self.shard.clone()))
     }
 
     async fn run(mut self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
         if batch.writes() > 0 {
-            return Ok(own(self.shard.submit(take(batch), self.out).await?));
+            return Ok(own(self.shard.submit(take(batch), self.out).await.map_err(failure_of)?));
         }
         match self.shard.read(batch, &mut *self.out).await {
             Ok(()) => Ok(self.out),
@@ -131,15 +72,16 @@ pub(crate) struct Coordinated<'a> {
 impl Submission for Coordinated<'_> {
     type Sink = Box<BatchOutcome>;
 
-    fn shard(&self) -> Option<&Shard> {
-        Some(self.shard)
+    fn scripts(&self) -> Option<ScriptFlags> {
+        Some(script_flags(self.shard.clone()))
     }
 
     async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
         Ok(own(self
             .shard
             .coordinate(take(batch), self.watched_on.to_vec(), self.is_tracking, self.out)
-            .await?))
+            .await
+            .map_err(failure_of)?))
     }
 }
 
@@ -156,8 +98,8 @@ pub(crate) struct InLinkTask<'a, C> {
 impl<C: Future<Output = ()> + Send> Submission for InLinkTask<'_, C> {
     type Sink = Box<BatchOutcome>;
 
-    fn shard(&self) -> Option<&Shard> {
-        Some(self.shard)
+    fn scripts(&self) -> Option<ScriptFlags> {
+        Some(script_flags(self.shard.clone()))
     }
 
     async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
@@ -175,7 +117,7 @@ impl<C: Future<Output = ()> + Send> Submission for InLinkTask<'_, C> {
         } else if !shard.attempts_scripts(batch) {
             // Another thread may change that answer.
             batch.skip_attempt();
-            return Ok(own(shard.submit(take(batch), out).await?));
+            return Ok(own(shard.submit(take(batch), out).await.map_err(failure_of)?));
         }
         let shard = shard.clone();
         let mut batch = take(batch);

@@ -4,23 +4,24 @@ use super::origin::{Origin, usual_bytes};
 use super::part::Prepare;
 use super::validate::{Checked, Rejection, Validator};
 use super::{Link, call, cross_slot, part};
-use crate::acl::User;
-use crate::client::auth::blocked::PermissionWatch;
-use crate::client::tracking::TrackingFeed;
-use crate::command;
 use crate::executor::submission::{Coordinated, InLinkTask};
-use crate::executor::{BatchCaller, BatchTimes, CommandRuns, execute};
-use crate::port::backend::{Failure, own};
-use crate::port::in_flight::Cancellation;
-use crate::port::outcome::BatchOutcome;
-use crate::stats::Tally;
 use kvorum_cluster::Mode;
+use kvorum_connection::acl::User;
+use kvorum_connection::client::auth::blocked::PermissionWatch;
+use kvorum_connection::client::tracking::TrackingFeed;
+use kvorum_connection::command;
+use kvorum_connection::executor::{BatchCaller, BatchTimes, CommandRuns, execute};
+use kvorum_connection::port::backend::{Failure, own};
+use kvorum_connection::port::in_flight::Cancellation;
+use kvorum_connection::port::outcome::BatchOutcome;
+use kvorum_connection::stats::Tally;
 use kvorum_endpoint::round::CROSS_SLOT;
 use kvorum_endpoint::wire::{BatchRequest, Frame, PART_BYTES, Request, Status};
 use kvorum_endpoint::{Outcome, Scope};
 use kvorum_keyspace::command::{routed, transaction};
 use kvorum_keyspace::{Command, DATABASES, Error, Keyspace, ScriptSlots, Sink, argv};
-use kvorum_node::{Batch, Served, Shard, ShardSession, Waiter};
+use kvorum_node::{Shard, ShardSession};
+use kvorum_replica::{Batch, Served, Waiter};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -95,7 +96,7 @@ impl<'a> Job<'a> {
                 self.check(&origin)?;
             features.record(&origin.port.server.standalone_uses, || origin.client().label());
             let is_whole = batch.len() == self.request.databases.len();
-            if self.request.part.is_some() && !(is_whole && batch.can_be_logged_whole()) {
+            if self.request.part.is_some() && !(is_whole && kvorum_node::can_be_logged_whole(&batch)) {
                 return Err(part::DECLINE);
             }
             if batch.is_empty() {

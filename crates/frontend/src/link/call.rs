@@ -2,14 +2,15 @@
 
 use super::batch::{Job, Stop};
 use super::validate::{BAD_DATABASE, request_limit, unpack};
-use crate::command::session::{Action, Session};
-use crate::command::{DeferredReply, Next, Reply, lookup};
-use crate::executor::{BatchCaller, BatchTimes, CommandRuns};
-use crate::port::in_flight::Cancellation;
-use crate::stats::clock;
+use crate::command::role::session_of;
+use kvorum_connection::command::session::Action;
+use kvorum_connection::command::{DeferredReply, Next, Reply, lookup};
+use kvorum_connection::executor::{BatchCaller, BatchTimes, CommandRuns};
+use kvorum_connection::port::in_flight::Cancellation;
+use kvorum_connection::stats::clock;
 use kvorum_endpoint::Outcome;
 use kvorum_keyspace::{Command, Error, Flags, Sink};
-use kvorum_node::ReplySink;
+use kvorum_replica::ReplySink;
 use std::future::poll_fn;
 
 const NOT_CALLABLE: Error = Error::new("ERR Protocol error: this command cannot be called over a link");
@@ -34,7 +35,7 @@ pub(super) async fn run(job: &Job<'_>) -> Result<Outcome, Stop> {
         let origin = job.origin().await?;
         let client = origin.client();
         let login = client.login();
-        let mut session = Session::new(client, port);
+        let mut session = session_of(client, port);
         session.authenticated = true;
         session.client.set_login(login);
         session.client.select(db);

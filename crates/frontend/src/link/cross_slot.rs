@@ -2,7 +2,7 @@
 
 use super::Link;
 use super::batch::{ENABLING_INTERVAL, ENABLING_TIMEOUT};
-use crate::executor::CommandRuns;
+use kvorum_connection::executor::CommandRuns;
 use kvorum_keyspace::{Slot, argv, slot_of};
 use kvorum_node::Shard;
 

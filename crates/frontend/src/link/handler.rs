@@ -3,13 +3,13 @@
 use super::session::LinkSession;
 use super::validate::request_limit;
 use super::{Link, batch};
-use crate::limits::allowance::Charge;
-use crate::port::in_flight::Cancellation;
-use crate::stats::clock;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use kvorum_cluster::{PartId, PartName, ShardPosition};
+use kvorum_connection::limits::allowance::Charge;
+use kvorum_connection::port::in_flight::Cancellation;
+use kvorum_connection::stats::clock;
 use kvorum_endpoint::wire::{
     BatchRequest, Frame, FrameReader, FrameWriter, LinkError, LinkSocket, PART_BYTES, Request, Response,
     Status, Tag,
@@ -377,7 +377,7 @@ impl Handler {
             None => tracking.remove_feed(feed),
         }
         self.pushes = request.map(|_| {
-            let next = |feed: Arc<super::TrackingFeed>| async {
+            let next = |feed: Arc<crate::link::TrackingFeed>| async {
                 feed.ready().await;
                 Some(((), feed))
             };

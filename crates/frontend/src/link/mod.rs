@@ -13,15 +13,16 @@ mod part;
 mod session;
 pub(crate) mod validate;
 
+use crate::backend::vacancy::OnServer;
 pub(crate) use node::NodeLinks;
 pub(crate) use part::serve_recovered_parts;
 
-use crate::client::Client;
-use crate::client::tracking::TrackingFeed;
 use crate::executor::large_replies::LargeReplies;
-use crate::port::in_flight::InFlight;
-use crate::port::{OpenPort, Port};
 use kvorum_cluster::PartId;
+use kvorum_connection::client::Client;
+use kvorum_connection::client::tracking::TrackingFeed;
+use kvorum_connection::port::in_flight::InFlight;
+use kvorum_connection::port::{OpenPort, Port};
 use kvorum_endpoint::LinkStream;
 use kvorum_endpoint::wire::Tag;
 use kvorum_node::{Node, Shard};
@@ -82,7 +83,7 @@ pub(crate) async fn serve(open: Arc<dyn OpenPort>, stream: LinkStream, client: O
     let link = {
         let backend = open.backend();
         let context = open.context(backend.as_deref());
-        let Some((node, shard)) = context.node.cloned().zip(context.shard()) else { return };
+        let Some((node, shard)) = context.node().cloned().zip(context.shard()) else { return };
         Link {
             node,
             shard,

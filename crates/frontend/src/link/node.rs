@@ -2,19 +2,20 @@
 
 use super::cross_slot::quiet_us;
 use super::origin::{Origin, usual_bytes};
+use crate::backend::vacancy::OpenPorts;
 use crate::executor::submission::ImmediateRead;
-use crate::executor::{BatchTimes, CommandRuns, Entrance, execute, may_be_audited};
-use crate::port::state::OpenPorts;
-use crate::port::{OpenPort, ServerContext};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{CrossSlot, Feature, FeatureLevel, ServerId, ShardId, ShardPosition, View};
+use kvorum_connection::executor::{BatchTimes, CommandRuns, Entrance, execute, may_be_audited};
+use kvorum_connection::port::{OpenPort, ServerContext};
 use kvorum_endpoint::wire::{BatchRequest, PART_BYTES};
 use kvorum_endpoint::{
     ClusterView, ConnectError, LINK_VERSION, LeaderView, LinkStream, Message, Outcome, Router, ShardBatch,
     Transport, Views,
 };
-use kvorum_node::{Batch, LinkGreeting, Node, Publication, RELAY_TAKEN, Shard};
+use kvorum_node::{LinkGreeting, Node, RELAY_TAKEN, Shard};
+use kvorum_replica::{Batch, Publication};
 use kvorum_resp::BufferMeter;
 use kvorum_tls::Stream;
 use socket2::{SockRef, TcpKeepalive};
@@ -64,7 +65,7 @@ impl NodeLinks {
         links
     }
 
-    /// Links over any byte streams. The other end of a dialled stream belongs to [`serve`](super::serve).
+    /// Links over any byte streams. The other end of a dialled stream belongs to [`serve`](crate::link::serve).
     pub(crate) fn with_dialer(
         node: &Node,
         server: &Arc<ServerContext>,
@@ -103,7 +104,7 @@ impl NodeTransport {
         let port = (self.find_port)(shard).filter(|port| !port.is_draining());
         let (port, shard) = port.zip(self.node.shard(shard)).ok_or(io::ErrorKind::ConnectionRefused)?;
         let _there = shard.runtime().enter();
-        tokio::spawn(super::serve(port, stream()?, None));
+        tokio::spawn(crate::link::serve(port, stream()?, None));
         Ok(())
     }
 }

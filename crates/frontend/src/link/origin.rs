@@ -1,17 +1,17 @@
 //! The client behind a batch: its user, its sink, and the form of its replies.
 
-use crate::acl::{DEFAULT, Login, User};
-use crate::client::claim::Claim;
-use crate::client::tracking::TrackingFeed;
-use crate::client::{Client, Clients};
-use crate::executor::{BatchCaller, BatchTimes, CommandRuns, Entrance, ReadTracker, account};
-use crate::port::outcome::BatchOutcome;
-use crate::port::{IMPORTER_NAME, OpenPort, Port};
-use crate::stats::clock;
 use bytes::Bytes;
+use kvorum_connection::acl::{DEFAULT, Login, User};
+use kvorum_connection::client::claim::Claim;
+use kvorum_connection::client::tracking::TrackingFeed;
+use kvorum_connection::client::{Client, Clients};
+use kvorum_connection::executor::{BatchCaller, BatchTimes, CommandRuns, Entrance, ReadTracker, account};
+use kvorum_connection::port::outcome::BatchOutcome;
+use kvorum_connection::port::{IMPORTER_NAME, OpenPort, Port};
+use kvorum_connection::stats::clock;
 use kvorum_endpoint::wire::{BatchRequest, PART_BYTES, metered};
 use kvorum_endpoint::{Message, Outcome, Replies};
-use kvorum_node::Publication;
+use kvorum_replica::Publication;
 use kvorum_resp::RespSink;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

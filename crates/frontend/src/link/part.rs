@@ -2,17 +2,20 @@
 
 use super::Link;
 use super::batch::Stop;
-use crate::acl::User;
-use crate::executor::submission::Submission;
-use crate::port::OpenPort;
-use crate::port::backend::{Failure, own};
-use crate::port::in_flight::Cancellation;
-use crate::port::outcome::BatchOutcome;
+use crate::backend::node::script_flags;
+use kvorum_connection::acl::User;
+use kvorum_connection::executor::submission::Submission;
+use kvorum_connection::port::OpenPort;
+use kvorum_connection::port::backend::{Failure, own};
+use kvorum_connection::port::in_flight::Cancellation;
+use kvorum_connection::port::outcome::BatchOutcome;
+use kvorum_connection::port::pause::ScriptFlags;
 use kvorum_endpoint::PartOptions;
 use kvorum_endpoint::round::UNKNOWN;
 use kvorum_endpoint::wire::BatchRequest;
 use kvorum_keyspace::{Error, ScriptSlots};
-use kvorum_node::{Batch, PartClient, PartError, PartTerms, ReplySink, Shard};
+use kvorum_node::{PartClient, PartError, PartTerms, Shard};
+use kvorum_replica::{Batch, ReplySink};
 use kvorum_resp::Protocol;
 use std::sync::Arc;
 
@@ -32,8 +35,8 @@ pub(super) struct Prepare<'a> {
 impl Submission for Prepare<'_> {
     type Sink = Box<BatchOutcome>;
 
-    fn shard(&self) -> Option<&Shard> {
-        Some(&self.link.shard)
+    fn scripts(&self) -> Option<ScriptFlags> {
+        Some(script_flags(self.link.shard.clone()))
     }
 
     async fn run(self, batch: &mut Batch) -> Result<Self::Sink, Failure> {
@@ -75,13 +78,13 @@ fn recovered_sink(open: &Arc<dyn OpenPort>, client: &PartClient) -> Option<Box<d
     if port.server.users.are_unknown() {
         return None;
     }
-    let mut out = match super::origin::Origin::new(port, &request, None) {
+    let mut out = match crate::link::origin::Origin::new(port, &request, None) {
         Some(origin) => origin.sink(open, 0, 0),
         None => {
             // The user was deleted after its commands had been checked. Its scripts may call nothing any more.
-            let request = BatchRequest { user: crate::acl::DEFAULT, ..request };
-            let mut out = super::origin::Origin::new(port, &request, None)?.sink(open, 0, 0);
-            let catalog = port.server.users.get(crate::acl::DEFAULT)?.catalog();
+            let request = BatchRequest { user: kvorum_connection::acl::DEFAULT, ..request };
+            let mut out = crate::link::origin::Origin::new(port, &request, None)?.sink(open, 0, 0);
+            let catalog = port.server.users.get(kvorum_connection::acl::DEFAULT)?.catalog();
             out.user = Some(Arc::new(User::new(catalog, &client.user)));
             out
         }

@@ -2,10 +2,10 @@
 
 use super::Link;
 use super::origin::{charged, messages};
-use crate::port::links::{LinkQuota, LinkResource};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::SessionKey;
+use kvorum_connection::port::links::{LinkQuota, LinkResource};
 use kvorum_endpoint::wire::{BatchRequest, FrameWriter, LinkError, Response, ShardClock, Status, Tag};
 use kvorum_endpoint::{Outcome, Replies};
 use kvorum_keyspace::{Flags, argv};
@@ -171,7 +171,7 @@ fn clock_of(leader: &Shard) -> ShardClock {
 
 /// Whether a batch begins with a blocking command. One that really blocks is alone in its batch.
 fn may_block(packed: &[u8]) -> bool {
-    let command = argv::argument(packed, 0).and_then(crate::command::lookup);
+    let command = argv::argument(packed, 0).and_then(kvorum_connection::command::lookup);
     command.is_some_and(|command| command.flags.has(Flags::BLOCKING))
 }
 

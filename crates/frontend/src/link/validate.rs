@@ -4,20 +4,20 @@
 //! that may not run, gets its own error.
 
 use super::origin::Origin;
-use crate::acl::{self, Context, Denied};
-use crate::command::session::check_offset;
-use crate::command::{self, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI};
-use crate::executor::CommandRuns;
-use crate::route;
-use crate::stats::standalone_uses::UsedFeatures;
 use kvorum_cluster::SlotSet;
+use kvorum_connection::acl::{self, Context, Denied};
+use kvorum_connection::command::session::check_offset;
+use kvorum_connection::command::{self, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI};
+use kvorum_connection::executor::CommandRuns;
+use kvorum_connection::route;
+use kvorum_connection::stats::standalone_uses::UsedFeatures;
 use kvorum_endpoint::{MAX_BATCH_BYTES, Scope, reply_len};
 use kvorum_keyspace::command::transaction::{self, Part};
 use kvorum_keyspace::command::{blocking, routed};
 use kvorum_keyspace::{
     ArgVec, Args, Command, Error, Flags, Slot, Watched, argv, cross_slot, home_slot, slot_of, unknown_command,
 };
-use kvorum_node::Batch;
+use kvorum_replica::Batch;
 
 const MALFORMED: Error = Error::new("ERR Protocol error: malformed command in a link batch");
 const BAD_TRANSACTION: Error = Error::new("ERR Protocol error: malformed transaction in a link batch");
@@ -300,7 +300,7 @@ fn data_command(top: &'static Command, args: Args<'_>) -> Result<&'static Comman
 }
 
 /// The maximum size of a batch, and of the list of one command's arguments.
-pub(super) fn request_limit(port: &crate::port::Port) -> usize {
+pub(super) fn request_limit(port: &kvorum_connection::port::Port) -> usize {
     let limit = port.settings.client_query_buffer_limit.get().0.min(port.server.allowance.request_bytes());
     usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(MAX_BATCH_BYTES)
 }

@@ -4,44 +4,44 @@
 //! The last two depend on allocated bytes, so the allocator's free blocks never cause them.
 
 use kvorum_config::{MIB, MemoryBudget, less_margin};
-use kvorum_node::{MeasuredMemory, PoolLimits};
+use kvorum_memory::{MeasuredMemory, PoolLimits};
 
 /// Resident pages of the binary, which the kernel also counts as reclaimable.
 const BINARY_BYTES: u64 = 16 * MIB;
 
 /// The process at one moment, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Measurement {
+pub(crate) struct Measurement {
     /// Accounted size of all replicas.
-    pub(super) data: u64,
+    pub(crate) data: u64,
     /// All allocations.
-    pub(super) allocated: u64,
-    pub(super) copies: u64,
+    pub(crate) allocated: u64,
+    pub(crate) copies: u64,
     /// Reservations of the shared uses.
-    pub(super) shared: u64,
-    pub(super) resident: u64,
+    pub(crate) shared: u64,
+    pub(crate) resident: u64,
     /// What the kernel could still give the process. Other processes and socket buffers lower it.
-    pub(super) spare: u64,
+    pub(crate) spare: u64,
 }
 
 /// The consequences of a measurement.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Verdict {
-    pub(super) pool: PoolLimits,
-    pub(super) cache: MeasuredMemory,
+pub(crate) struct Verdict {
+    pub(crate) pool: PoolLimits,
+    pub(crate) cache: MeasuredMemory,
     /// Whether the data must not grow.
-    pub(super) is_short: bool,
+    pub(crate) is_short: bool,
 }
 
 /// The state between measurements.
 #[derive(Default)]
-pub(super) struct MemoryGuard {
+pub(crate) struct MemoryGuard {
     /// While a cache has to shrink: the size of the data when that began, and the lowest capacity since.
     shrinking: Option<MeasuredMemory>,
 }
 
 impl MemoryGuard {
-    pub(super) fn judge(&mut self, budget: MemoryBudget, now: Measurement) -> Verdict {
+    pub(crate) fn judge(&mut self, budget: MemoryBudget, now: Measurement) -> Verdict {
         let reachable = now.resident.saturating_add(now.spare).saturating_sub(BINARY_BYTES);
         let most = less_margin(budget.fatal).min(reachable);
         // Memory that no consumer gives back on request.

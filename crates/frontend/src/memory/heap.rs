@@ -15,7 +15,7 @@ struct ProcessHeap(Mutex<KernelMemory>);
 
 impl Heap for ProcessHeap {
     fn usage(&self) -> HeapUsage {
-        let live_bytes = super::process::allocated_bytes();
+        let live_bytes = kvorum_connection::limits::memory::process::allocated_bytes();
         let free_bytes = kvorum_platform::memory::usage().anonymous_bytes.saturating_sub(live_bytes);
         let mut kernel = self.0.lock();
         kernel.refresh();

@@ -1,12 +1,13 @@
 //! Measures the process several times a second, applies the guard's verdict, and logs rejections.
 
 use super::guard::{Measurement, MemoryGuard};
-use super::rejections::{OOM_WINDOW, OomCause, OomRejections};
-use super::report::MemoryReport;
-use crate::limits::memory::process::allocated_bytes;
 use kvorum_cluster::ShardId;
 use kvorum_config::{KernelMemory, MemoryBudget, ServerMemory};
-use kvorum_node::{MemoryUse, Node, Reservation};
+use kvorum_connection::limits::memory::process::allocated_bytes;
+use kvorum_connection::limits::memory::rejections::{OOM_WINDOW, OomCause, OomRejections};
+use kvorum_connection::limits::memory::report::MemoryReport;
+use kvorum_memory::{MemoryUse, Reservation};
+use kvorum_node::Node;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 use tracing::{info, warn};

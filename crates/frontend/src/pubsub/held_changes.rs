@@ -3,10 +3,10 @@
 //! Contract: a change stays until a leader's mark covers it. Its *position* is the same on every replica, so the
 //! receivers drop what the former leader has already sent.
 
-use crate::client::pubsub::journal::buffer_limit;
 use kvorum_cluster::ServerId;
+use kvorum_connection::client::pubsub::journal::buffer_limit;
 use kvorum_keyspace::Effect;
-use kvorum_node::{MemoryPool, MemoryUse, Reservation};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The low bits of a position count the notifications of an entry. A change has two.
@@ -15,18 +15,18 @@ const ENTRY_BITS: u32 = 24;
 const CHANGE_BYTES: u64 = 128;
 
 /// The position of a change in a shard's log; `None` beyond the first 8 million of its entry.
-pub(super) fn position(index: u64, change: usize) -> Option<u64> {
+pub(crate) fn position(index: u64, change: usize) -> Option<u64> {
     (change < 1 << (ENTRY_BITS - 1)).then_some(index << ENTRY_BITS | (change as u64) << 1)
 }
 
 /// The position that covers a whole entry.
-pub(super) fn end_of_entry(index: u64) -> u64 {
+pub(crate) fn end_of_entry(index: u64) -> u64 {
     index << ENTRY_BITS | ((1 << ENTRY_BITS) - 1)
 }
 
 /// The changes of all replicas on a server, by Raft group.
 #[derive(Debug)]
-pub(super) struct HeldChanges {
+pub(crate) struct HeldChanges {
     shards: BTreeMap<u64, Held>,
     memory: Reservation,
     limit: u64,
@@ -34,12 +34,12 @@ pub(super) struct HeldChanges {
 
 /// The changes of one replica.
 #[derive(Debug, Default)]
-pub(super) struct Held {
-    pub(super) changes: VecDeque<(u64, Effect)>,
+pub(crate) struct Held {
+    pub(crate) changes: VecDeque<(u64, Effect)>,
     /// The position of the last change that is neither here nor covered by a mark.
-    pub(super) missing: Option<u64>,
+    pub(crate) missing: Option<u64>,
     /// The servers that were down at the last mark, which therefore does not speak for them.
-    pub(super) down: Vec<ServerId>,
+    pub(crate) down: Vec<ServerId>,
     mark: u64,
     /// A mark below this position is outdated.
     least_mark: u64,
@@ -56,13 +56,13 @@ fn bytes(effect: &Effect) -> u64 {
 }
 
 impl HeldChanges {
-    pub(super) fn new(pool: &MemoryPool) -> HeldChanges {
+    pub(crate) fn new(pool: &MemoryPool) -> HeldChanges {
         let memory = pool.reservation(MemoryUse::Clients);
         HeldChanges { shards: BTreeMap::new(), memory, limit: buffer_limit(pool) }
     }
 
     /// Holds a change. Beyond the limit, the oldest ones of its shard are dropped.
-    pub(super) fn push(&mut self, group: u64, position: u64, effect: &Effect) {
+    pub(crate) fn push(&mut self, group: u64, position: u64, effect: &Effect) {
         let held = self.shards.entry(group).or_default();
         if position <= held.mark {
             return;
@@ -77,14 +77,14 @@ impl HeldChanges {
     }
 
     /// Records that the changes up to a position cannot be held.
-    pub(super) fn skip(&mut self, group: u64, position: u64) {
+    pub(crate) fn skip(&mut self, group: u64, position: u64) {
         let held = self.shards.entry(group).or_default();
         held.missing = held.missing.max(Some(position)).filter(|missing| *missing > held.mark);
     }
 
     /// Releases the changes that a leader's mark covers. The late mark of a former leader is ignored, because its
     /// list of servers that are down would hide a gap, or cause a needless one.
-    pub(super) fn mark(&mut self, group: u64, position: u64, down: Vec<ServerId>) {
+    pub(crate) fn mark(&mut self, group: u64, position: u64, down: Vec<ServerId>) {
         let held = self.shards.entry(group).or_default();
         if position < held.least_mark {
             return;
@@ -100,7 +100,7 @@ impl HeldChanges {
     }
 
     /// Takes the changes of a replica that leads at `position`. Only the marks of later leaders count from now on.
-    pub(super) fn take(&mut self, group: u64, position: u64) -> Held {
+    pub(crate) fn take(&mut self, group: u64, position: u64) -> Held {
         let leading = Held { least_mark: position + 1, ..Held::default() };
         let held = self.shards.insert(group, leading).unwrap_or_default();
         if !held.changes.is_empty() {
@@ -110,7 +110,7 @@ impl HeldChanges {
     }
 
     /// Follows the memory limit, and keeps only the changes of these groups.
-    pub(super) fn tick(&mut self, pool: &MemoryPool, groups: &[u64]) {
+    pub(crate) fn tick(&mut self, pool: &MemoryPool, groups: &[u64]) {
         self.limit = buffer_limit(pool);
         for (_, held) in self.shards.extract_if(.., |group, _| !groups.contains(group)) {
             self.memory.set(self.memory.bytes() - held.bytes());
@@ -121,7 +121,7 @@ impl HeldChanges {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_node::PoolLimits;
+    use kvorum_memory::PoolLimits;
 
     #[test]
     fn changes_are_bounded_and_only_a_mark_excuses_the_dropped_ones() {

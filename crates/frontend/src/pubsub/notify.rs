@@ -3,12 +3,12 @@
 //! The clients of a port are told what the replica behind it applies, as by a node of Redis. The names of events are Redis's; the keyspace has some of
 //! its own for changes that several commands make.
 
-use crate::port::Port;
 use bytes::Bytes;
 use kvorum_config::{EventClasses, Settings};
+use kvorum_connection::port::Port;
+use kvorum_keyspace::Effect;
 use kvorum_keyspace::command::series;
-use kvorum_keyspace::{Effect, KeyMiss};
-use kvorum_node::Publication;
+use kvorum_replica::Publication;
 
 /// The class of an event, and its name in Redis; `None` when Redis tells nobody.
 fn event(name: &'static str) -> Option<(u8, &'static str)> {
@@ -53,12 +53,12 @@ fn announced_name(settings: &Settings, effect: &Effect) -> Option<&'static str> 
     event(effect.event).filter(|(class, _)| as_generic || wants(settings, *class)).map(|(_, name)| name)
 }
 
-pub(super) fn is_announced(settings: &Settings, effect: &Effect) -> bool {
+pub(crate) fn is_announced(settings: &Settings, effect: &Effect) -> bool {
     announced_name(settings, effect).is_some()
 }
 
 /// Passes on the messages that the setting asks for: number 0 on the key's channel, and 1 on the event's.
-pub(super) fn for_each_notification(settings: &Settings, effect: &Effect, send: impl Fn(u64, Publication)) {
+pub(crate) fn for_each_notification(settings: &Settings, effect: &Effect, send: impl Fn(u64, Publication)) {
     let Some(name) = announced_name(settings, effect) else { return };
     let key = Bytes::copy_from_slice(&effect.key);
     let name = Bytes::from_static(name.as_bytes());
@@ -72,26 +72,14 @@ pub(super) fn for_each_notification(settings: &Settings, effect: &Effect, send: 
     }
 }
 
-impl Port {
-    /// Sends messages about these changes to the subscribers of the port, if the setting asks for them.
-    pub(super) fn announce(&self, effects: &[Effect]) {
-        for effect in effects {
-            for_each_notification(&self.settings, effect, |_, publication| {
-                self.server.channels.deliver(&publication, &self.settings, Some(self.number));
-            });
-        }
+/// Sends messages about these changes to the subscribers of the port, if the setting asks for them.
+pub(crate) fn announce(port: &Port, effects: &[Effect]) {
+    if port.clients.len() == 0 {
+        return;
     }
-
-    /// Whether the setting asks for `keymiss` notifications.
-    pub(crate) fn announces_misses(&self) -> bool {
-        let classes = self.settings.notify_keyspace_events.get().0;
-        classes != 0 && EventClasses::bit(b'm').is_some_and(|bit| classes & bit != 0)
-    }
-
-    /// Sends the notifications for a read that did not find its key.
-    pub(crate) fn announce_miss(&self, KeyMiss { db, key, .. }: KeyMiss) {
-        let effects = [Effect { db, event: "keymiss", key, author: 0 }];
-        self.announce(&effects);
-        self.announce_miss_to_endpoints(&effects[0]);
+    for effect in effects {
+        for_each_notification(&port.settings, effect, |_, publication| {
+            port.server.channels.deliver(&publication, &port.settings, Some(port.number));
+        });
     }
 }

@@ -2,13 +2,15 @@
 //!
 //! Each peer has one task with at most one request in flight. Nothing is sent while nothing changes.
 
-use super::{PeerError, PeerRequest};
-use crate::client::pubsub::announcements::{BacklogSignals, Unannounced};
-use crate::client::pubsub::counts::{CountUpdate, Membership};
-use crate::port::ServerContext;
+use crate::peers::NodeTransport;
 use bytes::Bytes;
 use kvorum_cluster::{Mode, ServerId};
-use kvorum_node::{MemoryUse, Node};
+use kvorum_connection::client::pubsub::announcements::{BacklogSignals, Unannounced};
+use kvorum_connection::client::pubsub::counts::{CountUpdate, Membership};
+use kvorum_connection::port::ServerContext;
+use kvorum_connection::port::presence::{PeerError, PeerRequest};
+use kvorum_memory::MemoryUse;
+use kvorum_node::Node;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,13 +37,13 @@ pub(crate) async fn share_subscriptions(server: Arc<ServerContext>, node: Node) 
         let Some((view, me)) = view.zip(node.server().server_id) else { continue };
         let topology = &view.topology;
         server.client_ids.start_server(me, starts);
-        server.peers.join(me, &Arc::downgrade(node.presence()));
-        let peers = server.peers.clone();
+        let transport = Arc::downgrade(node.presence());
+        server.peers.join(me, Arc::new(NodeTransport(transport.clone())));
         let only_shard = topology.shards.first().filter(|_| topology.mode == Mode::Standalone);
         let membership = Membership {
             me,
             leader: only_shard.map(|shard| view.master(shard).server),
-            is_alive: Box::new(move |peer| peers.transport().is_some_and(|it| it.may_be_alive(peer))),
+            is_alive: Box::new(move |peer| transport.upgrade().is_some_and(|it| it.may_be_alive(peer))),
         };
         server.channels.set_membership(membership, |peer| topology.server(peer).is_some());
         senders.retain(|peer, _| topology.server(*peer).is_some());

@@ -1,7 +1,7 @@
 //! SENTINEL CONFIG. The values come from the server's configuration, so SET accepts only the current ones.
 
 use super::shards::Surroundings;
-use crate::command::integer;
+use kvorum_connection::command::integer;
 use kvorum_keyspace::{Args, Error, Outcome, Sink, glob};
 
 type Parameter = (&'static str, String);

@@ -4,8 +4,8 @@
 //! to listen on the same port as it does: the `listening_port` below.
 
 use super::scene::{Master, SentinelView};
-use crate::route::addressing::Addressing;
 use kvorum_cluster::{Address, Server};
+use kvorum_connection::route::addressing::Addressing;
 use kvorum_node::Node;
 
 impl SentinelView {

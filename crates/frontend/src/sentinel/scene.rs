@@ -1,6 +1,7 @@
 //! A server's view of the cluster at one moment, in Sentinel's terms. Pure: it is built once from the node and only read afterwards.
 
 use kvorum_cluster::{MasterNames, Replica, ReplicaId, ServerId, Shard, ShardId, Topology, View, quorum};
+use kvorum_connection::sentinel::replies::Tuned;
 use kvorum_node::{Node, Peer};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -169,14 +170,6 @@ impl<'a> Master<'a> {
 /// counts as lost, and replicas are never reconfigured.
 #[derive(Debug, Default)]
 pub(crate) struct Tunables(Mutex<BTreeMap<ShardId, Tuned>>);
-
-/// The values for one master; `None` for the default.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tuned {
-    pub(crate) down_after_ms: Option<u64>,
-    pub(crate) failover_timeout_ms: Option<u64>,
-    pub(crate) parallel_syncs: Option<u64>,
-}
 
 impl Tunables {
     pub(crate) fn of(&self, shard: ShardId) -> Tuned {

@@ -1,10 +1,11 @@
 //! SENTINEL on a server, where each shard is a master.
 
-use super::replies::{self, Summary};
+use super::replies;
 use super::scene::{Master, SentinelView, Tunables};
-use super::session::{Masters, NO_SUCH_MASTER, Step};
-use crate::command::integer;
-use crate::port::Port;
+use kvorum_connection::command::integer;
+use kvorum_connection::port::Port;
+use kvorum_connection::sentinel::replies::Summary;
+use kvorum_connection::sentinel::session::{Masters, NO_SUCH_MASTER, Step};
 use kvorum_keyspace::{Args, Command, Error, Outcome, Sink, glob};
 use kvorum_resp::RespSink;
 
@@ -27,8 +28,12 @@ impl Masters for Surroundings<'_> {
         self.port
     }
 
+    fn info(&self, args: Args<'_>) -> String {
+        crate::command::diagnostics::info::of_sentinel(args, self.port)
+    }
+
     fn summaries(&self) -> Vec<Summary> {
-        (self.scene)().iter().flat_map(SentinelView::masters).map(Summary::of).collect()
+        (self.scene)().iter().flat_map(SentinelView::masters).map(replies::summary).collect()
     }
 
     fn is_misnamed(&self, name: &[u8]) -> bool {
@@ -62,7 +67,10 @@ impl Masters for Surroundings<'_> {
                 }
             }
             "get-master-addr-by-name" => {
-                replies::address(master(args[2]).ok().and_then(|master| master.reliable_address()), out);
+                kvorum_connection::sentinel::replies::address(
+                    master(args[2]).ok().and_then(|master| master.reliable_address()),
+                    out,
+                );
             }
             "is-master-down-by-addr" => is_master_down(args, scene, out)?,
             "ckquorum" => check_quorum(master(args[2])?, out)?,
@@ -99,7 +107,7 @@ impl Masters for Surroundings<'_> {
                     masters.filter(|master| glob::matches(args[2], master.name().as_bytes(), true));
                 out.count(matching.count());
             }
-            "config" => super::config::run(args, self, out)?,
+            "config" => crate::sentinel::config::run(args, self, out)?,
             // There is no separate configuration file for Sentinel.
             "flushconfig" => out.ok(),
             "info-cache" => info_cache(args, scene, out),
@@ -137,7 +145,7 @@ fn check_quorum(master: Master<'_>, out: &mut RespSink) -> Outcome {
              Not enough available Sentinels to reach the majority and authorize a failover"
         )));
     }
-    replies::quorum_reached(usable, out);
+    kvorum_connection::sentinel::replies::quorum_reached(usable, out);
     Ok(())
 }
 
@@ -271,7 +279,7 @@ fn debug(args: Args<'_>, scene: Option<&SentinelView>, out: &mut RespSink) -> Ou
         ));
     }
     const SIGN_OF_LIFE_MS: u64 = 200;
-    let silent_after_ms = scene.map_or(0, |scene| super::scene::millis(scene.silent_after));
+    let silent_after_ms = scene.map_or(0, |scene| crate::sentinel::scene::millis(scene.silent_after));
     let rows = [
         ("INFO-PERIOD", SIGN_OF_LIFE_MS),
         ("PING-PERIOD", SIGN_OF_LIFE_MS),

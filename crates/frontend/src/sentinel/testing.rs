@@ -1,17 +1,21 @@
 //! A session of the Sentinel port without a server, for tests and fuzzers.
 
 use super::scene::{SentinelView, Tunables};
-use super::session::{Session, Step};
 use super::shards::Surroundings;
-use crate::port::backend::Backend;
-use crate::testing::{Scripted, port};
+use crate::command::role::DataPortRole;
+use crate::testing::port;
 use kvorum_cluster::{MasterNames, Mode, ReplicaId, SentinelId, ServerId, ShardId};
 use kvorum_config::Password;
-use kvorum_node::{LeaderTransferError, Peer, TimelineEvent};
+use kvorum_connection::port::backend::Backend;
+use kvorum_connection::sentinel::session::{Session, Step};
+use kvorum_connection::testing::Scripted;
+use kvorum_node::Peer;
+use kvorum_replica::LeaderTransferError;
 use kvorum_resp::RespSink;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The scripted cluster as server 1 sees it.
@@ -30,19 +34,6 @@ pub(super) fn scene(replica: &Scripted) -> SentinelView {
         transferred: BTreeSet::new(),
         silent_after: Duration::from_millis(600),
         view,
-    }
-}
-
-/// An event of the timeline.
-pub(super) fn event(name: &str, payload: &str) -> TimelineEvent {
-    TimelineEvent {
-        id: 1,
-        at_ms: 0,
-        shard: 0,
-        master: "mymaster".to_owned(),
-        event: name.to_owned(),
-        payload: payload.to_owned(),
-        cause: "a test".to_owned(),
     }
 }
 
@@ -70,7 +61,7 @@ pub(crate) fn converse<'a>(
     }
     let loopback = |port| (Ipv4Addr::LOCALHOST, port).into();
     let client = port.clients.enter(loopback(50_000), loopback(26_379), 0);
-    let mut session = Session::new(client, &port);
+    let mut session = Session::new(client, &port, Arc::new(DataPortRole));
     let (scene, tunables) = (scene(&replica), Tunables::default());
     let published = RefCell::new(Vec::new());
     let around = Surroundings {
@@ -100,6 +91,6 @@ pub(crate) fn converse<'a>(
             }
         }
     }
-    session.on_event(&event("+switch-master", "mymaster 10.0.0.1 7000 10.0.0.2 7000"), &mut out);
+    session.on_event("+switch-master", "mymaster 10.0.0.1 7000 10.0.0.2 7000", &mut out);
     Conversation { said: out.bytes().to_vec(), published: published.into_inner(), flooded }
 }

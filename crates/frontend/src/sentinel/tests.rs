@@ -2,14 +2,16 @@
 //! those of a Redis Sentinel 8.6 to the same requests.
 
 use super::scene::{SentinelView, Tunables};
-use super::session::{Session, Step};
 use super::shards::Surroundings;
 use super::testing::scene;
-use crate::port::Port;
-use crate::testing::{Scripted, port};
+use crate::command::role::DataPortRole;
+use crate::testing::port;
 use kvorum_cluster::{Mode, ServerId, ShardId, View};
 use kvorum_config::Password;
-use kvorum_node::LeaderTransferError;
+use kvorum_connection::port::Port;
+use kvorum_connection::sentinel::session::{Session, Step};
+use kvorum_connection::testing::Scripted;
+use kvorum_replica::LeaderTransferError;
 use kvorum_resp::RespSink;
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -30,7 +32,7 @@ impl Conversation {
         let port = port();
         let client =
             port.clients.enter("127.0.0.1:50000".parse().unwrap(), "127.0.0.1:26379".parse().unwrap(), 8);
-        let session = Session::new(client, &port);
+        let session = Session::new(client, &port, Arc::new(DataPortRole));
         Conversation {
             port,
             session,
@@ -106,7 +108,7 @@ impl Conversation {
 
     fn publish(&mut self, event: &str, payload: &str) -> String {
         let mut out = RespSink::default();
-        self.session.on_event(&super::testing::event(event, payload), &mut out);
+        self.session.on_event(event, payload, &mut out);
         String::from_utf8_lossy(out.bytes()).into_owned()
     }
 }
@@ -481,7 +483,7 @@ fn events_go_to_their_subscribers() {
 fn a_password_of_the_server_is_one_of_the_sentinel() {
     let mut client = Conversation::one_shard();
     client.port.settings.requirepass.set(Password::from(&b"secret"[..]));
-    client.session = Session::new(client.port.clients.all()[0].clone(), &client.port);
+    client.session = Session::new(client.port.clients.all()[0].clone(), &client.port, Arc::new(DataPortRole));
     let (missing, wrong) =
         ("NOAUTH Authentication required.", "WRONGPASS invalid username-password pair or user is disabled.");
     client.expect_errors(&[
@@ -492,7 +494,7 @@ fn a_password_of_the_server_is_one_of_the_sentinel() {
         ("AUTH default x", wrong),
     ]);
     client.expect("AUTH secret\nPING", "+OK\r\n+PONG\r\n");
-    client.session = Session::new(client.port.clients.all()[0].clone(), &client.port);
+    client.session = Session::new(client.port.clients.all()[0].clone(), &client.port, Arc::new(DataPortRole));
     assert!(client.say("HELLO 2 AUTH default secret").starts_with("*12\r\n"));
 }
 

@@ -6,23 +6,24 @@
 //!
 //! In cluster mode, a port whose replica is gone redirects clients until another replica needs it.
 
-use super::ServeError;
-use crate::client::tracking::Tracking;
-use crate::connection::accept::endpoint_listener::EndpointListener;
-use crate::connection::accept::listener::{drain, listen, open_listener, sweep};
-use crate::limits::allowance::Resources;
-use crate::limits::memory::monitor::MemoryMonitor;
-use crate::limits::memory::process;
-use crate::port::backend::Backend;
-use crate::port::backend::vacancy::PortBackend;
-use crate::port::state::{OpenPorts, PortState};
-use crate::port::{Port, ServerContext, client_memory};
-use crate::stats::latency::WAL_SYNC;
-use crate::stats::{SAMPLE_INTERVAL, clock};
+use crate::backend::vacancy::{OpenPorts, PortBackend, Tenancy};
+use crate::memory::monitor::MemoryMonitor;
+use crate::serve::clients::{listen, spawner};
 use futures::future::BoxFuture;
 use kvorum_cluster::{Mode, ShardId, View};
 use kvorum_config::{PEER_PORT_OFFSET, Settings, usable_memory_bytes};
-use kvorum_node::MemoryUse;
+use kvorum_connection::client::tracking::Tracking;
+use kvorum_connection::connection::accept::endpoint_listener::EndpointListener;
+use kvorum_connection::connection::accept::listener::{drain, open_listener, sweep};
+use kvorum_connection::limits::allowance::Resources;
+use kvorum_connection::limits::memory::process;
+use kvorum_connection::port::backend::Backend;
+use kvorum_connection::port::state::PortState;
+use kvorum_connection::port::{Port, ServerContext, client_memory};
+use kvorum_connection::process::listeners::ServeError;
+use kvorum_connection::stats::latency::WAL_SYNC;
+use kvorum_connection::stats::{SAMPLE_INTERVAL, clock};
+use kvorum_memory::MemoryUse;
 use kvorum_node::{Node, next_turn, peer_port_files};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -140,7 +141,7 @@ impl DataPorts {
         let shards = self.node.shards().borrow().clone();
         let (server, view) = (self.node.server(), self.node.view());
         view.iter().for_each(|view| self.server.settings.follow(&view.topology));
-        self.endpoint.join_cluster();
+        self.endpoint.join_cluster(&self.node);
         if server.cluster_id.is_none() && !self.open.contains_key(&BASE) {
             let runtime = self.node.runtime_of_first_shard().clone();
             self.open_port(BASE, 0, &runtime, None)?;
@@ -278,7 +279,10 @@ impl DataPorts {
         let address = SocketAddr::new(self.server.settings.start.bind, self.node.config().base_port);
         let listener = open_listener(address).map_err(|source| ServeError::Listen { address, source })?;
         let (stop, stopped) = watch::channel(());
-        let stand_in = EndpointListener::at_base_port(Arc::clone(&self.endpoint));
+        let stand_in = EndpointListener::at_base_port(
+            Arc::clone(&self.endpoint.port),
+            spawner(&self.endpoint, &self.node),
+        );
         self.stand_in = Some((stop, tokio::spawn(stand_in.listen(Some(listener), None, stopped))));
         info!(%address, "no replica on the base port; forwarding clients to the first shard's leader");
         Ok(())
@@ -315,7 +319,7 @@ impl DataPorts {
         let peer_port = node.base_port + PEER_PORT_OFFSET;
         let mut port = Port::new(number, peer_port, self.node.server().server_hex, Arc::clone(&self.server));
         port.tracking = Tracking::new(self.node.memory_pool());
-        let shared = Arc::new(PortState::new(port, Some(self.node.clone())));
+        let shared = Arc::new(PortState::new(port));
         if let Some(backend) = backend {
             shared.set_replica(backend);
         }
@@ -344,7 +348,7 @@ impl DataPorts {
             || self.node.unready().is_empty(),
         );
         let open = self.server.all_ports.open();
-        let ports = open.iter().map(|open| open.port());
+        let ports = open.iter().map(|open| &**open.port());
         let client_bytes = ports.clone().map(|port| port.clients.memory_bytes()).sum();
         let report = monitor.measure(
             self.server.settings.server_memory.get(),

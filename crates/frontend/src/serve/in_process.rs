@@ -3,9 +3,11 @@
 //! Contract: such a client is admitted, authenticated and limited like one that connects from the same
 //! address over TCP. TLS is left to the caller.
 
-use super::listener;
-use crate::connection::transport::socket::ClientSocket;
-use crate::port::ServerContext;
+use crate::backend::vacancy::endpoint_of;
+use crate::serve::handover::serve_client;
+use kvorum_connection::connection::accept::listener;
+use kvorum_connection::connection::transport::socket::ClientSocket;
+use kvorum_connection::port::ServerContext;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
@@ -18,10 +20,10 @@ const LIBRARY_NAME: &[u8] = b"kvorum-console";
 /// Returns the client's end of a new connection, whose reads leave LRU and LFU data unchanged.
 pub(crate) fn connect(server: &ServerContext, peer: SocketAddr) -> io::Result<UnixStream> {
     let stopping = || io::Error::other("the server is shutting down");
-    let endpoint = server.all_ports.endpoint().filter(|endpoint| !endpoint.draining.load(Ordering::Acquire));
+    let endpoint = endpoint_of(server).filter(|endpoint| !endpoint.draining.load(Ordering::Acquire));
     let endpoint = endpoint.ok_or_else(stopping)?;
     // The caller's thread has a low priority, so it must not hold a shard's lock.
-    let runtime = endpoint.node().ok_or_else(stopping)?.runtime_of_first_shard().clone();
+    let runtime = endpoint.replica().ok_or_else(stopping)?.node.runtime_of_first_shard().clone();
     let (client_end, server_end) = UnixStream::pair()?;
     let server_end = server_end.into_std()?;
 
@@ -34,7 +36,7 @@ pub(crate) fn connect(server: &ServerContext, peer: SocketAddr) -> io::Result<Un
     client.update(|profile| profile.lib_name = LIBRARY_NAME.to_vec());
     runtime.spawn(async move {
         match UnixStream::from_std(server_end) {
-            Ok(socket) => crate::connection::serve(endpoint, ClientSocket::Unix(socket), client).await,
+            Ok(socket) => serve_client(endpoint, ClientSocket::Unix(socket), client).await,
             Err(_) => endpoint.port.leave(&client),
         }
     });

@@ -1,77 +1,49 @@
 //! Opens the client ports of a server, runs them with their background tasks, and closes them.
 
-pub(crate) mod certificates;
+pub(crate) mod clients;
 mod data_ports;
 pub(crate) mod endpoint;
+pub(crate) mod handover;
+pub(crate) mod in_process;
 pub(crate) mod offer;
 pub(crate) mod presence;
-pub(crate) mod reload;
+pub(crate) mod site;
 pub(crate) mod status;
-pub(crate) mod watchdog;
+#[cfg(test)]
+mod tests;
 
 use self::data_ports::{DataPorts, resources};
-use self::reload::LiveSettings;
-use self::watchdog::{Watchdog, WatchdogThread};
-use crate::acl::Catalog;
-use crate::client::auth::login;
-use crate::command;
-use crate::connection::accept::listener::open_listener;
-use crate::connection::takeover::export::serve_exports;
+use crate::backend::vacancy::{OpenPorts, PortBackend};
+use crate::command::admin::export::serve_exports;
+use crate::command::scripting::script_calls;
 use crate::executor::forwarded::run_forwarded;
 use crate::link::NodeLinks;
-use crate::port::backend::vacancy::PortBackend;
-use crate::port::role::PortRole;
-use crate::port::server::shutdown::Control;
-use crate::port::state::{OpenPorts, PortState};
-use crate::port::{CommandSet, Port, ServerContext, site, tie_breaker};
-use crate::sentinel::{self, Monitored, SentinelPort};
+use crate::pubsub::events::{Events, exchange_messages};
+use crate::sentinel::monitored::Shards;
 use crate::serve::status::ServerStatus;
-use crate::stats::CommandIndex;
-use crate::stats::clock::process_start;
+use crate::users::administrators::{PeerLogins, exposures};
 use futures::future::BoxFuture;
 use kvorum_cluster::FeatureLevel;
 use kvorum_config::PEER_PORT_OFFSET;
-use kvorum_node::Node;
+use kvorum_connection::client::auth::login;
+use kvorum_connection::connection::accept::listener::open_listener;
+use kvorum_connection::port::role::PortRole;
+use kvorum_connection::port::server::shutdown::Control;
+use kvorum_connection::port::state::PortState;
+use kvorum_connection::port::{Port, ServerContext, tie_breaker};
+use kvorum_connection::process::certificates::watch_files;
+use kvorum_connection::process::listeners::ServeError;
+use kvorum_connection::process::reload::LiveSettings;
+use kvorum_connection::process::watchdog::{Watchdog, WatchdogThread};
+use kvorum_connection::sentinel::{self, SentinelPort};
+use kvorum_connection::stats::clock::process_start;
+use kvorum_memory::MemoryPool;
+use kvorum_node::{Node, next_turn};
 use std::io;
-use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tracing::{info, warn};
-
-/// The command tables of the data ports and the Sentinel port, in the form that the lower layers receive.
-pub(crate) static COMMANDS: LazyLock<CommandSet> = LazyLock::new(|| CommandSet {
-    acl: Catalog::new(command::table(), sentinel::table()),
-    stats: CommandIndex::new(command::table()),
-    run_for_script: command::scripting::script_calls::serve,
-});
-
-/// Why clients cannot be served.
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    /// The address is in use, or may not be used.
-    #[error("listening on {address}: {source}")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// The error of the operating system.
-        source: io::Error,
-    },
-    /// The server was told to stand alone, and cannot create its cluster.
-    #[error("standalone: {0}")]
-    Standalone(String),
-    /// The server cannot restore its cluster.
-    #[error("restore-from: {0}")]
-    Restore(String),
-    /// The unix socket cannot be opened.
-    #[error("listening on the unix socket {path}: {source}")]
-    UnixSocket {
-        /// Its path.
-        path: String,
-        /// The error of the operating system.
-        source: io::Error,
-    },
-}
 
 /// The client ports of a server. Call [`open`](Self::open), [`run`](Self::run) and [`close`](Self::close), in
 /// this order.
@@ -95,6 +67,7 @@ impl Frontend {
         // Fixes the start time on systems whose kernel does not report it.
         process_start();
         let server = settings.context(control, node.memory_pool().clone(), &node.config().build.commit);
+        equip(&server, node.memory_pool());
         let shares = resources(node, &server.settings, node.config().pool_limits.shared).shares();
         server.allowance.set(shares);
         if shares.connections < server.settings.maxclients.get() {
@@ -109,25 +82,31 @@ impl Frontend {
             server.is_restoring.set(node.config().restores);
         }
         server.users.set_admin_needs_password(node.config().peer_tls.is_some());
-        node.config().access.set_administrators(Arc::clone(&server.users) as _);
+        node.config().access.set_administrators(Arc::new(PeerLogins(Arc::clone(&server.users))));
 
         let _runtime = node.runtime().enter();
         let mut tasks = JoinSet::new();
-        tasks.spawn(reload::offer_to_cluster(&server, node.clone()));
-        tasks.spawn(certificates::watch_files(Arc::clone(&server), Some(node.clone())));
+        tasks.spawn(offer::offer_to_cluster(&server, node.clone()));
+        // Until the server has a cluster, a restore may still replace the data directory.
+        let member = node.clone();
+        let directory = move || member.view().map(|_| member.config().dir.clone());
+        tasks.spawn(watch_files(Arc::clone(&server), node.config().peer_tls.clone(), directory, next_turn));
         let endpoint = endpoint::open_port(node, &server);
         let open_ports = OpenPorts::default();
         let links = NodeLinks::start(node, &server, Arc::clone(&open_ports));
         tasks.spawn(links.clone().read_shard_clocks());
         endpoint::use_links(&endpoint, links);
         tasks.spawn(presence::start(node, &server));
-        tasks.spawn(tie_breaker::run(Arc::clone(&endpoint.port), node.clone()));
+        let own = node.clone();
+        tasks.spawn(tie_breaker::run(Arc::clone(&endpoint.port), node.views(), move || {
+            own.server().server_id
+        }));
         tasks.spawn(site::follow_site(Arc::clone(&endpoint.port), node.clone()));
         Frontend {
             node: node.clone(),
             data_ports: DataPorts::new(node, &endpoint, &open_ports),
             endpoint,
-            watchdog: Watchdog::of_server(node, &server).spawn(),
+            watchdog: Watchdog::of_server(node.views(), &server).spawn(),
             server,
             open_ports,
             sentinel: None,
@@ -149,7 +128,7 @@ impl Frontend {
     pub fn open(&mut self) -> Result<(), ServeError> {
         self.endpoint.port.set_replaced(self.node.is_replaced());
         self.sentinel = open_sentinel(&self.node, &self.server)?;
-        for exposure in self.server.users.exposures(self.node.config()) {
+        for exposure in exposures(&self.server.users, self.node.config()) {
             warn!("{exposure}");
         }
         self.follow_users();
@@ -158,7 +137,7 @@ impl Frontend {
         let (stop, stopped) = watch::channel(());
         self.endpoint_listener = Some((stop, endpoint::listen(&self.node, &self.endpoint, stopped)?));
 
-        self.tasks.spawn_on(self.server.exchange_messages(&self.node), self.node.runtime());
+        self.tasks.spawn_on(exchange_messages(&self.server, &self.node), self.node.runtime());
         let server = Arc::clone(&self.server);
         run_forwarded(&self.node, move |shard| Some(server.all_ports.of(shard.replica())?));
         Ok(())
@@ -191,7 +170,7 @@ impl Frontend {
                 let _ = task.await;
             }
             self.data_ports.close().await;
-            crate::port::events::flush_messages(&self.node).await;
+            crate::pubsub::events::flush_messages(&self.node).await;
         })
     }
 
@@ -204,7 +183,7 @@ impl Frontend {
             if users.follow(&topology.users) {
                 let open = server.all_ports.open();
                 let sentinel = server.all_ports.sentinel();
-                let ports = open.iter().map(|open| open.port()).chain(sentinel.as_deref());
+                let ports = open.iter().map(|open| open.port()).chain(&sentinel);
                 for client in ports.flat_map(|port| port.clients.all()) {
                     login::review(users, &client);
                 }
@@ -241,5 +220,12 @@ fn open_sentinel(node: &Node, server: &Arc<ServerContext>) -> Result<Option<Sent
     port.role = PortRole::Sentinel;
     node.announce_sentinel(announced.unwrap_or(address.port()));
     info!(%address, "serving clients on the Sentinel port");
-    Ok(Some(sentinel::open(listener, port, Monitored::shards(node.clone(), address.port(), announced))))
+    let shards = Shards::new(node.clone(), address.port(), announced);
+    Ok(Some(sentinel::open(listener, port, next_turn, move |port, client| shards.for_client(port, client))))
+}
+
+/// Adds to the context what a server has and a proxy lacks.
+pub(crate) fn equip(server: &ServerContext, pool: &MemoryPool) {
+    Events::install(server, pool);
+    server.run_for_script.get_or_init(|| script_calls::serve);
 }

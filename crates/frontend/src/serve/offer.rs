@@ -4,11 +4,14 @@
 //! another value than before. Otherwise CONFIG SET wins. A value is recorded in the data directory only when
 //! the cluster has it, so that an interrupted change is repeated.
 
+use crate::users::offer::offer as offer_users;
 use kvorum_cluster::{ClusterSetting, SettingValues, Topology};
 use kvorum_config::{ClusterValues, replace_file};
+use kvorum_connection::port::{ClusterConfig, ServerContext};
 use kvorum_node::Node;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::{debug, info, warn};
 
@@ -129,5 +132,31 @@ async fn write(path: &Path, settings: &SettingValues) {
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_record(&path, settings)).await {
         warn!(%error, "cannot write {RECORD}; this server will apply its cluster-wide settings again when \
                        it restarts");
+    }
+}
+
+/// Returns the task that offers the cluster-wide values to the cluster, at startup and after each reload. The
+/// users of the ACL file take effect before this function returns.
+pub(super) fn offer_to_cluster(server: &ServerContext, node: Node) -> impl Future<Output = ()> + use<> {
+    let known_users = Arc::clone(&server.users);
+    let mut reloads = server.cluster_config.clone();
+    let begin = move |ClusterConfig { values, password, users }| {
+        let of_users = offer_users(node.clone(), Arc::clone(&known_users), password, users);
+        futures::future::join(offer(node.clone(), values, node.view().is_none()), of_users)
+    };
+    let first = begin(reloads.borrow_and_update().clone());
+    async move {
+        let mut offering = first;
+        loop {
+            let is_reloaded = tokio::select! {
+                _ = offering => false,
+                Ok(()) = reloads.changed() => true,
+            };
+            if !is_reloaded && reloads.changed().await.is_err() {
+                return;
+            }
+            let offered = reloads.borrow_and_update().clone();
+            offering = begin(offered);
+        }
     }
 }

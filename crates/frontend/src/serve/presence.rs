@@ -1,9 +1,11 @@
 //! Connects this server's endpoint to those of the other servers, and answers their requests.
 
+use crate::backend::vacancy::endpoint_of;
 use crate::command::endpoint::servers;
-use crate::port::ServerContext;
-use crate::port::presence::{self, PeerRequest, decode, encode};
+use crate::pubsub::subscriptions::share_subscriptions;
 use bytes::Bytes;
+use kvorum_connection::port::ServerContext;
+use kvorum_connection::port::presence::{self, PeerRequest, decode, encode};
 use kvorum_node::Node;
 use std::sync::Arc;
 
@@ -14,13 +16,14 @@ pub(crate) fn start(node: &Node, server: &Arc<ServerContext>) -> impl Future<Out
     }
     let context = Arc::clone(server);
     node.presence().on_request(Box::new(move |request| Box::pin(answer(Arc::clone(&context), request))));
-    presence::share_subscriptions(Arc::clone(server), node.clone())
+    share_subscriptions(Arc::clone(server), node.clone())
 }
 
 async fn answer(server: Arc<ServerContext>, request: Vec<Bytes>) -> Option<Vec<Bytes>> {
     let (request, parts) = decode(request)?;
-    let endpoint = server.all_ports.endpoint()?;
-    let node = endpoint.node()?;
+    let endpoint = endpoint_of(&server)?;
+    let replica = endpoint.replica()?;
+    let node = &replica.node;
     Some(match request {
         PeerRequest::Subscriptions(update) => {
             server.channels.update_counts(update, &parts, node.memory_pool());

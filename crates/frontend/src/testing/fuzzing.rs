@@ -3,13 +3,15 @@
 //! Public only with the feature `fuzzing`, for the targets in `fuzz/`. The tests of this crate replay the corpus of
 //! each target through the same functions. They panic when a property does not hold.
 
-use crate::command::Next;
-use crate::command::session::{Action, Session};
-use crate::port::PortContext;
-use crate::port::backend::Backend;
+use crate::command::role::session_of;
 use crate::sentinel::testing as sentinel;
-use crate::testing::{Scripted, port};
+use crate::testing::port;
 use kvorum_cluster::Mode;
+use kvorum_connection::command::Next;
+use kvorum_connection::command::session::Action;
+use kvorum_connection::port::PortContext;
+use kvorum_connection::port::backend::Backend;
+use kvorum_connection::testing::Scripted;
 use kvorum_keyspace::{Command, Keyspace, Run, Settings, Sink};
 use kvorum_resp::{Protocol, RequestDecoder, RequestLimits, RespSink};
 use std::sync::LazyLock;
@@ -97,8 +99,8 @@ pub fn converse(bytes: &[u8]) -> Vec<u8> {
     let mut keyspace = Keyspace::new(Settings { databases, hash_seed: [7; 16] });
     let port = port();
     let loopback = |port| (std::net::Ipv4Addr::LOCALHOST, port).into();
-    let mut session = Session::new(port.clients.enter(loopback(50_000), loopback(7_000), 0), &port);
-    let context = PortContext { port: &port, replica: Some(&replica as &dyn Backend), node: None };
+    let mut session = session_of(port.clients.enter(loopback(50_000), loopback(7_000), 0), &port);
+    let context = PortContext { port: &port, replica: Some(&replica as &dyn Backend) };
     let (mut decoder, mut replies) = (RequestDecoder::default(), Vec::new());
     decoder.buffer(bytes.len()).extend_from_slice(bytes);
     for _ in 0..MAX_REQUESTS {

@@ -42,7 +42,7 @@ pub fn receive_link(bytes: &[u8]) -> usize {
             assert!(logged.check_arity(&args).is_ok() && db < DATABASES);
             assert!(level_of(logged, &args).is_ok_and(|level| level <= FEATURE_LEVEL));
             let mut out = RespSink::new(request.protocol);
-            super::fuzzing::run(command, &args, &mut keyspace, db, &mut out);
+            crate::testing::fuzzing::run(command, &args, &mut keyspace, db, &mut out);
             assert_eq!(out.replies(), 1, "{}", command.name);
             accepted += 1;
         }

@@ -1,20 +1,21 @@
 //! Client ports without sockets, for the simulation of whole clusters.
 
-use crate::connection;
+use crate::backend::vacancy::{PortBackend, Tenancy};
 use crate::executor::forwarded::run_forwarded;
 use crate::link::{self, NodeLinks};
-use crate::port::backend::Backend;
-use crate::port::backend::vacancy::PortBackend;
-use crate::port::state::PortState;
-use crate::port::{OpenPort, ServerContext};
-use crate::serve::watchdog::{WATCH_INTERVAL, Watchdog};
-use crate::serve::{endpoint, presence};
-use crate::stats::clock;
-use crate::testing::{Scripted, port_of, server};
+use crate::pubsub::events::exchange_messages;
+use crate::serve::{endpoint, handover, presence};
+use crate::testing::server;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join};
 use kvorum_cluster::{Mode, ServerId, ShardId, View};
 use kvorum_config::EventClasses;
+use kvorum_connection::port::backend::Backend;
+use kvorum_connection::port::state::PortState;
+use kvorum_connection::port::{OpenPort, ServerContext};
+use kvorum_connection::process::watchdog::{WATCH_INTERVAL, Watchdog};
+use kvorum_connection::stats::clock;
+use kvorum_connection::testing::{Scripted, port_of};
 use kvorum_endpoint::{LinkStream, StallGuard};
 use kvorum_node::Node;
 use parking_lot::Mutex;
@@ -84,7 +85,7 @@ impl ClientPorts {
         let port = self.0.endpoint.get_or_init(|| endpoint::open_port(node, server));
         let links = NodeLinks::with_dialer(node, server, find_port, dial);
         endpoint::use_links(port, links.clone());
-        let mut watchdog = Watchdog::of_server(node, server);
+        let mut watchdog = Watchdog::of_server(node.views(), server);
         let watching = async move {
             loop {
                 watchdog.look();
@@ -101,7 +102,7 @@ impl ClientPorts {
     pub fn exchange_notifications(self, classes: &str) -> BoxFuture<'static, ()> {
         let Ports { node, server, .. } = &*self.0;
         server.settings.notify_keyspace_events.set(classes.parse::<EventClasses>().expect("valid classes"));
-        let tasks = join(presence::start(node, server), server.exchange_messages(node));
+        let tasks = join(presence::start(node, server), exchange_messages(server, node));
         join(tasks, self.open_data_ports()).map(drop).boxed()
     }
 
@@ -127,7 +128,7 @@ impl ClientPorts {
     /// Serves a client of the endpoint until it disconnects.
     pub async fn serve_endpoint(self, stream: DuplexStream) {
         if let Some(port) = self.0.endpoint.get().filter(|_| self.0.node.view().is_some()) {
-            port.join_cluster();
+            port.join_cluster(&self.0.node);
             serve_client(Arc::clone(port), stream).await;
         }
     }
@@ -145,7 +146,7 @@ async fn serve_client(shared: Arc<PortState<PortBackend>>, stream: DuplexStream)
     let port = &shared.port;
     if port.admit(address.ip(), clock::now()).is_ok() {
         let client = port.clients.enter(address, address, 0);
-        connection::serve(Arc::clone(&shared), stream, client).await;
+        handover::serve_client(Arc::clone(&shared), stream, client).await;
     }
 }
 
@@ -165,7 +166,7 @@ impl Ports {
         let shared = open.entry((id, number)).or_insert_with(|| {
             let mut port = port_of(Arc::clone(&self.server));
             port.number = number;
-            Arc::new(PortState::new(port, Some(self.node.clone())))
+            Arc::new(PortState::new(port))
         });
         if shared.occupy(&self.node, &shard) {
             crate::link::serve_recovered_parts(shared, &shard);

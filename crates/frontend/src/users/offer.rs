@@ -3,12 +3,12 @@
 //! Contract: as with every setting of the cluster, they count when the cluster is created, and when a server starts or reloads with another value than
 //! before. A missing password never counts. Neither does the password of a server from before this record, which may differ from the others'.
 
-use super::Users;
-use super::change::{Scope, change, replace, set_password, store_of};
-use crate::acl::file::AclFile;
-use crate::acl::{DEFAULT, Hash, UserMap};
 use kvorum_cluster::FeatureLevel;
 use kvorum_config::{Password, Settings, replace_file};
+use kvorum_connection::acl::file::AclFile;
+use kvorum_connection::acl::{DEFAULT, Hash, UserMap};
+use kvorum_connection::client::auth::Users;
+use kvorum_connection::client::auth::change::{Scope, UserStore, change, replace, set_password};
 use kvorum_node::Node;
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -127,4 +127,9 @@ pub(crate) fn offer(
         let settings = Arc::clone(&known.settings);
         let _ = tokio::task::spawn_blocking(move || write(&settings, own)).await;
     }
+}
+
+/// The store of a node's cluster.
+pub(crate) fn store_of(node: Node) -> UserStore {
+    Box::new(move |changes| node.change_users(changes))
 }

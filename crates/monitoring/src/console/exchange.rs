@@ -344,7 +344,7 @@ impl AnswersConsole for ConsoleRpcHandler {
         Vec::from_iter(BTreeSet::from_iter(reports.into_values().flat_map(|report| report.rejected_selects)))
     }
 
-    fn client_uses(&self) -> Vec<kvorum_node::ClientUse> {
+    fn client_uses(&self) -> Vec<kvorum_replica::ClientUse> {
         self.0.upgrade().map(|console| console.status.client_uses()).unwrap_or_default()
     }
 }

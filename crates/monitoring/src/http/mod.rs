@@ -16,8 +16,7 @@ mod login;
 mod proxy;
 mod statistics;
 
-use crate::console::Clients;
-use crate::console::Console;
+use crate::console::{Clients, Console};
 use crate::history::Span;
 use crate::{connect, metrics};
 use http_body_util::Full;
@@ -27,7 +26,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kvorum_frontend::{Permissions, ProxyStatus, ServerStatus, open_listener};
+use kvorum_frontend::{Permissions, ServerStatus, open_listener};
+use kvorum_proxy::ProxyStatus;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -92,7 +92,7 @@ impl Site {
     fn status(&self) -> ServerStatus {
         match self {
             Site::Server(console) => console.status.clone(),
-            Site::Proxy(proxy) => proxy.common(),
+            Site::Proxy(proxy) => ServerStatus::of_proxy(proxy.context()),
         }
     }
 }

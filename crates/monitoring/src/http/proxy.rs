@@ -5,7 +5,7 @@ use crate::metrics;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response, StatusCode};
-use kvorum_frontend::ProxyStatus;
+use kvorum_proxy::ProxyStatus;
 
 pub(super) async fn respond(request: &Request<Incoming>, proxy: &ProxyStatus) -> Response<Full<Bytes>> {
     match request.uri().path() {

@@ -21,7 +21,6 @@ pub use denial::Denial;
 pub use plan::{NoRoom, PlanError, Shortfall};
 pub use recovery::RecoveryRejection;
 pub use rejection::Rejection;
-pub use transfer::LeaderTransferError;
 
 use kvorum_cluster::{MetaRefusal, ShardId};
 use kvorum_raft::{ProposeError, ReadError};

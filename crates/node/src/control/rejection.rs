@@ -1,6 +1,6 @@
 //! The reasons for which a server rejects a control-plane request. Operators read these messages.
 
-use super::{LeaderTransferError, PlanError};
+use super::PlanError;
 use crate::control::version::{Build, IncompatibleVersion};
 use kvorum_cluster::recount::OverLimit;
 use kvorum_cluster::spread::LeaveError;
@@ -8,6 +8,7 @@ use kvorum_cluster::{
     MetaRefusal, ParseAddressError, ParseDurabilityError, ParseModeError, ReplicaId, ServerId, ShardId,
     UnservedLevel, VersionOf, needs_upgrade,
 };
+use kvorum_replica::LeaderTransferError;
 
 /// Why a request was rejected. It had no effect.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -3,8 +3,9 @@
 //! Over gRPC, an error is the status `FAILED_PRECONDITION` with its message, and with its class in the
 //! metadata `kvorum-error`. A few errors are recognized by their messages, which are therefore part of the protocol.
 
-use super::{ControlError, Indefinite, LeaderTransferError, Rejection, Unavailable};
+use super::{ControlError, Indefinite, Rejection, Unavailable};
 use kvorum_raft::{LinkError, NoteError};
+use kvorum_replica::LeaderTransferError;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 

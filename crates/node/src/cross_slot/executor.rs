@@ -3,13 +3,13 @@
 //! That thread and the coordinator's task take turns. So a simulation stays deterministic if its task blocks meanwhile.
 
 use crate::shard::Shard;
-use crate::shard::batch::{Batch, ReplySink};
 use kvorum_cluster::{EpochId, Topology};
 use kvorum_keyspace::cross_slot::{
     self, Account, Answers, Call, Participants, Progress, Request, Stop, Terms,
 };
 use kvorum_keyspace::{ArgVec, Command, Slot, Supervisor, argv};
 use kvorum_raft::Environment;
+use kvorum_replica::{Batch, ReplySink};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};

@@ -3,14 +3,13 @@
 
 use crate::local::capacity::Capacity;
 use crate::local::views::Views;
-use crate::memory::budget::{
-    EVICTION_LAG_PART, MeasuredMemory, ServerMemory, ShardLimits, shard_limits, with_import_margin,
-};
+use crate::memory::budget::{EVICTION_LAG_PART, ServerMemory, ShardLimits, shard_limits, with_import_margin};
 use crate::memory::staging;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
 use kvorum_cluster::recount::{NEW_LEVEL, OLD_LEVEL};
 use kvorum_cluster::{ServerId, ShardId, Topology};
+use kvorum_memory::MeasuredMemory;
 use kvorum_proto::admin as rpc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

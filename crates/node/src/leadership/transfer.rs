@@ -3,7 +3,7 @@
 //! The transfer is Raft's own, so no acknowledged write is lost, and requests can safely be repeated. Only the leader's
 //! server can start a transfer; other servers ask it to.
 
-use crate::control::{ControlError, LeaderTransferError, Rejection};
+use crate::control::{ControlError, Rejection};
 use crate::local::LocalServer;
 use crate::local::capacity::Resources;
 use crate::local::views::Views;
@@ -18,6 +18,7 @@ use kvorum_cluster::{ReplicaId, ServerId, ShardId};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_raft::{Role, Status, TransferError};
+use kvorum_replica::LeaderTransferError;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

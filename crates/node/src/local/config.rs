@@ -4,9 +4,10 @@ use crate::control::proof::{AdminCredentials, Proof};
 use crate::control::version::Build;
 use crate::local::access::PeerAccess;
 use crate::memory::defrag::Heap;
-use crate::memory::pool::PoolLimits;
 use kvorum_cluster::{Address, Location, Server};
+use kvorum_memory::PoolLimits;
 use kvorum_raft::{AddressBook, Connector, SnapshotConfig, wal::WalConfig};
+use kvorum_replica::CHUNK_BYTES;
 use kvorum_tls::PeerTls;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -214,9 +215,6 @@ pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The leader of the meta group marks a server as down when no message of it arrived for this long.
 pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(2);
-
-/// Size of the chunks in which large writes go through the log, except in tests.
-pub const CHUNK_BYTES: usize = 1 << 20;
 
 /// Peer port = base port + this.
 pub(crate) const PEER_PORT_OFFSET: u16 = 98;

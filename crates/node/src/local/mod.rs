@@ -22,9 +22,9 @@ use crate::local::platform::Platform;
 use crate::memory::copies::{CopyLedger, SpillDirectory};
 use crate::memory::defrag::Defragmenter;
 use crate::memory::large_writes::LargeWrites;
-use crate::memory::pool::MemoryPool;
 use crate::memory::scratch::ServerScratch;
 use kvorum_cluster::ServerId;
+use kvorum_memory::MemoryPool;
 use kvorum_raft::Environment;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -132,6 +132,10 @@ impl LocalServer {
             server_id: cluster.map(|cluster| ServerId(cluster.server_id)),
             cluster_id: cluster.map(|cluster| cluster.cluster_id.clone()),
         }
+    }
+
+    pub(crate) fn server_id(&self) -> Option<ServerId> {
+        self.identity.lock().cluster.as_ref().map(|cluster| ServerId(cluster.server_id))
     }
 
     pub(crate) fn cluster_id(&self) -> Option<String> {

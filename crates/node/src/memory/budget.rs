@@ -3,26 +3,11 @@
 //!
 //! A cache has the same limit as other data, and may exceed it briefly while eviction catches up.
 
+use kvorum_memory::MeasuredMemory;
+
 /// A cache may exceed its limit by this part of it, and at least by this many bytes, while eviction catches up.
 pub(crate) const EVICTION_LAG_PART: u64 = 16;
 const MIN_LAG_BYTES: u64 = 4 << 20;
-
-/// A measurement of a server's process, in accounted bytes. A cache evicts keys to stay within it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MeasuredMemory {
-    /// The data of all replicas at that time.
-    pub data: u64,
-    /// How much data the process could hold.
-    pub capacity: u64,
-}
-
-impl MeasuredMemory {
-    /// The capacity for replicas that take `all` bytes by now. A server that is loading a snapshot has allocated data
-    /// that it does not count yet, so data that is missing from the measurement never causes evictions.
-    fn capacity_for(self, all: u64) -> u64 {
-        self.capacity.saturating_add(all.saturating_sub(self.data))
-    }
-}
 
 /// The limits that `server-memory` sets for a shard, in accounted bytes; `u64::MAX` stands for no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

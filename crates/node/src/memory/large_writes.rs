@@ -3,7 +3,7 @@
 //! A leader waits for its turn before the first chunk, and a follower before the second. A write that has its turn
 //! waits for no other: leaders apply their chunks at once, and commit them whether or not followers apply them.
 
-use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -119,7 +119,7 @@ fn active_bytes(writes: &BTreeMap<u64, Write>, counts: impl Fn(u64, &Write) -> b
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::PoolLimits;
+    use kvorum_memory::PoolLimits;
 
     #[tokio::test(start_paused = true)]
     async fn writes_take_turns_and_a_stalled_one_is_overtaken() {

@@ -5,7 +5,6 @@ pub(crate) mod budget;
 pub(crate) mod copies;
 pub(crate) mod defrag;
 pub(crate) mod large_writes;
-pub(crate) mod pool;
 pub(crate) mod scratch;
 pub(crate) mod staging;
 pub(crate) mod state_lock;

@@ -4,8 +4,8 @@
 //! A replicated write is never rejected: when no other command is left to wait for, it overdraws the pool, which its
 //! replicated allowance limits.
 
-use super::pool::{MemoryPool, MemoryUse, Reservation};
 use kvorum_keyspace::scratch::{Demand, ScratchPool};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use kvorum_raft::block_in_place;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
@@ -180,7 +180,7 @@ mod tests {
     use super::Decision::{Grant, Reject, Wait};
     use super::Demand::{Optional, Required};
     use super::*;
-    use crate::PoolLimits;
+    use kvorum_memory::PoolLimits;
 
     const MIB: u64 = 1 << 20;
 

@@ -8,6 +8,7 @@ use crate::local::config::DOWN_AFTER;
 use kvorum_cluster::{MetaCommand, MetaRefusal, Topology, UserChanges, UsersRefusal, View};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
+use kvorum_replica::UsersError;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -20,19 +21,6 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause before the meta group is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-
-/// Why a change of users was not acknowledged.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum UsersError {
-    /// Definite: another change of the same user came first. This server has that one now.
-    Outdated,
-    /// Definite: the meta group has no leader.
-    NoLeader,
-    /// Definite, with the error for the client.
-    Refused(String),
-    /// Indefinite: the users may have changed.
-    Unknown,
-}
 
 impl MetaChanges {
     /// Changes users: all of them, or none.

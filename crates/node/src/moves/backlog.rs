@@ -3,7 +3,7 @@
 //! Writes are [throttled](super::throttle) well below the capacity. The backlog reaches it when the target
 //! does not answer, and then the redo stream is dropped.
 
-use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 
 /// The capacity in an exhausted pool. With less, a few log entries would interrupt the stream.
 const MIN_BYTES: u64 = 4 << 20;
@@ -41,7 +41,7 @@ impl BacklogMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::PoolLimits;
+    use kvorum_memory::PoolLimits;
 
     #[test]
     fn a_shrinking_pool_lets_the_backlog_drain_but_not_grow() {

@@ -5,12 +5,12 @@
 
 use super::{MigrationRequest, Moves};
 use crate::control::{ControlError, Rejection};
-use crate::peer::client_uses::{ClientUse, StandaloneFeature};
 use crate::shard::Shard;
 use bytes::Bytes;
 use futures::future::join_all;
 use kvorum_cluster::{MetaCommand, ServerId, Topology};
 use kvorum_keyspace::command::series::{KeyPosition, find_cross_slot_rules};
+use kvorum_replica::{ClientUse, StandaloneFeature};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tracing::info;

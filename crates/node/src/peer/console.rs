@@ -1,12 +1,12 @@
 //! Carries the questions and answers of the web console between servers, over the peer port. It does not read them.
 
-use super::client_uses::ClientUse;
 use crate::control::{ControlError, Unavailable};
 use crate::local::LocalServer;
 use crate::peer::liveness::Peers;
 use futures::future::BoxFuture;
 use kvorum_cluster::ServerId;
 use kvorum_proto::admin as rpc;
+use kvorum_replica::ClientUse;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 

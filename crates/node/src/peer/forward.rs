@@ -12,8 +12,7 @@ use crate::local::views::Views;
 use crate::peer::handles::ServerHandles;
 use crate::peer::liveness::Peers;
 use crate::shard::Shard;
-use crate::shard::batch::Batch;
-use crate::shard::publication::Publication;
+use crate::shard::publication;
 use crate::shard::registry::Shards;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -21,6 +20,7 @@ use kvorum_cluster::{ReplicaId, ShardId};
 use kvorum_keyspace::Watched;
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::forward_reply::Outcome;
+use kvorum_replica::{Batch, ForwardedReplies};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ impl Forwarder {
         match answer {
             Ok(reply) => match reply.outcome {
                 Some(Outcome::Replies(replies)) if replies.count as usize == batch.len() => {
-                    Ok(replies.into())
+                    Ok(decode_replies(replies))
                 }
                 Some(Outcome::NotLeader(false)) => Err(ForwardError::Paused(batch)),
                 Some(Outcome::NotLeader(true)) => Err(ForwardError::NotLeader(batch)),
@@ -147,7 +147,7 @@ impl Forwarder {
             .run(shard, batch, ForwardedClient { protocol: request.protocol, user: request.user })
             .await
         {
-            Ok(replies) => Some(Outcome::Replies(replies.into())),
+            Ok(replies) => Some(Outcome::Replies(encode_replies(replies))),
             Err(ForwardError::NotLeader(_)) => Some(Outcome::NotLeader(true)),
             // Released senders ignore the value, and hold the batch as they do during an election.
             Err(ForwardError::Paused(_)) => Some(Outcome::NotLeader(false)),
@@ -180,49 +180,29 @@ pub struct ForwardedClient {
     pub user: Vec<String>,
 }
 
-/// All replies of a batch.
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct ForwardedReplies {
-    /// The replies, encoded in RESP.
-    pub encoded: Bytes,
-    /// The number of replies.
-    pub count: usize,
-    /// For each error among the replies: its number, and the position in `encoded` where it begins.
-    pub errors: Vec<(usize, usize)>,
-    /// Messages that the commands publish.
-    pub publications: Vec<Publication>,
-    /// The keys that WATCH has noted.
-    pub watched: Vec<Watched>,
+fn encode_replies(replies: ForwardedReplies) -> rpc::ForwardedReplies {
+    let (errors, error_starts) =
+        replies.errors.into_iter().map(|(reply, start)| (reply as u32, start as u64)).unzip();
+    let mut watched = Vec::new();
+    replies.watched.iter().for_each(|key| key.pack(&mut watched));
+    let watched = watched.into();
+    let ForwardedReplies { encoded, count, publications, .. } = replies;
+    let publications = publications.into_iter().map(publication::encode).collect();
+    rpc::ForwardedReplies { encoded, count: count as u32, errors, error_starts, publications, watched }
 }
 
-impl From<ForwardedReplies> for rpc::ForwardedReplies {
-    fn from(replies: ForwardedReplies) -> rpc::ForwardedReplies {
-        let (errors, error_starts) =
-            replies.errors.into_iter().map(|(reply, start)| (reply as u32, start as u64)).unzip();
-        let mut watched = Vec::new();
-        replies.watched.iter().for_each(|key| key.pack(&mut watched));
-        let watched = watched.into();
-        let ForwardedReplies { encoded, count, publications, .. } = replies;
-        let publications = publications.into_iter().map(Into::into).collect();
-        rpc::ForwardedReplies { encoded, count: count as u32, errors, error_starts, publications, watched }
-    }
-}
-
-impl From<rpc::ForwardedReplies> for ForwardedReplies {
-    fn from(replies: rpc::ForwardedReplies) -> ForwardedReplies {
-        let starts =
-            replies.error_starts.into_iter().map(|start| usize::try_from(start).unwrap_or(usize::MAX));
-        let errors = replies.errors.into_iter().map(|reply| reply as usize).zip(starts).collect();
-        let publications = replies.publications.into_iter().map(Into::into).collect();
-        let mut packed = &replies.watched[..];
-        let watched = std::iter::from_fn(|| Watched::unpack(&mut packed).ok()).collect();
-        ForwardedReplies {
-            encoded: replies.encoded,
-            count: replies.count as usize,
-            errors,
-            publications,
-            watched,
-        }
+fn decode_replies(replies: rpc::ForwardedReplies) -> ForwardedReplies {
+    let starts = replies.error_starts.into_iter().map(|start| usize::try_from(start).unwrap_or(usize::MAX));
+    let errors = replies.errors.into_iter().map(|reply| reply as usize).zip(starts).collect();
+    let publications = replies.publications.into_iter().map(publication::decode).collect();
+    let mut packed = &replies.watched[..];
+    let watched = std::iter::from_fn(|| Watched::unpack(&mut packed).ok()).collect();
+    ForwardedReplies {
+        encoded: replies.encoded,
+        count: replies.count as usize,
+        errors,
+        publications,
+        watched,
     }
 }
 

@@ -2,7 +2,6 @@
 
 pub(crate) mod addresses;
 pub(crate) mod archive;
-pub(crate) mod client_uses;
 pub(crate) mod console;
 pub(crate) mod exit;
 pub(crate) mod foreign;

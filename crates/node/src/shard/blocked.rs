@@ -4,67 +4,15 @@
 //! keeps the other end here. A later entry then serves the command, and its reply goes through that channel. If another leader begins instead, the
 //! command was certainly not served, because every entry of the old leader that is in the log was applied before.
 
-use crate::shard::batch::ReplySink;
 use crate::shard::sessions::{CachedPart, Recorder, ReplyCache};
 use kvorum_cluster::BatchTag;
-use kvorum_keyspace::{Clients, Command, NullSink, Sink, Slot};
+use kvorum_keyspace::{Clients, NullSink, Sink};
+use kvorum_replica::{ReplySink, Revoker, Served};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 use tokio::sync::oneshot;
-
-/// A command that waits.
-#[derive(Debug)]
-pub struct Waiter {
-    /// Its number in the shard.
-    pub id: u64,
-    /// How long it wants to wait; `None` for ever.
-    pub timeout: Option<Duration>,
-    /// The slot of its first key.
-    pub slot: Slot,
-    /// The outcome. An error means that it is unknown.
-    pub served: oneshot::Receiver<Served>,
-    /// Its row.
-    pub command: &'static Command,
-    /// Its arguments, [packed](kvorum_keyspace::argv::pack).
-    pub packed: Vec<u8>,
-    /// Ends the wait from outside its task.
-    pub revoker: Revoker,
-}
-
-/// Keeps later writes from serving a blocked command.
-#[derive(Clone, Debug)]
-pub struct Revoker {
-    id: u64,
-    revoked: Arc<Mutex<Vec<u64>>>,
-}
-
-impl Revoker {
-    /// Ends the wait ahead of every batch that is submitted after this call. Its owner still learns the outcome
-    /// from [`Shard::stop_waiting`](crate::Shard::stop_waiting).
-    pub fn revoke(&self) {
-        self.revoked.lock().push(self.id);
-    }
-}
-
-/// How a wait ended.
-pub enum Served {
-    /// The command has run, and this sink has its reply.
-    Reply(Box<dyn ReplySink>),
-    /// Definite: another leader began, the slot moved or the session was closed, before anything came for the command.
-    Not,
-}
-
-impl std::fmt::Debug for Served {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Served::Reply(_) => "Reply",
-            Served::Not => "Not",
-        })
-    }
-}
 
 /// The leader's end of a wait.
 struct BlockedClient {
@@ -92,7 +40,7 @@ impl BlockedClients {
     }
 
     pub(crate) fn revoker(&self, id: u64) -> Revoker {
-        Revoker { id, revoked: Arc::clone(&self.revoked) }
+        Revoker::new(id, Arc::clone(&self.revoked))
     }
 
     pub(crate) fn take_revoked(&self) -> Vec<u64> {

@@ -2,18 +2,14 @@
 
 use super::scripts::ReadSite;
 use super::state::{Awaited, Waiting};
-use super::{CLOCK_TIMEOUT, FIRST_ANSWER_PAUSE, Inner, ReadError, Shard};
+use super::{CLOCK_TIMEOUT, FIRST_ANSWER_PAUSE, Inner, Shard};
 use crate::local::config::FollowerReads;
-use crate::shard::batch::{Batch, ReplySink};
 use kvorum_cluster::ShardMachine;
 use kvorum_raft::LeaderCheck;
+use kvorum_replica::{Batch, MASTER_DOWN, ReadError, ReplySink};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use tokio::time::{Instant, sleep, timeout};
-
-/// The reply to a read on a follower whose data may be older than allowed.
-pub const MASTER_DOWN: &str =
-    "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 
 /// What a batch knows about the age of the replica's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

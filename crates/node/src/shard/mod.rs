@@ -1,7 +1,5 @@
 //! The handle of a shard's replica on this server. Connections read from it and submit writes to it.
 
-pub(crate) mod batch;
-mod batch_buffer;
 pub(crate) mod blocked;
 pub(crate) mod clock;
 pub(crate) mod copy;
@@ -29,8 +27,6 @@ use crate::control::cancellation::Cancellation;
 use crate::local::config::{DOWN_AFTER, FollowerReads, NodeConfig, ReadMode};
 use crate::local::displacement::Displacement;
 use crate::memory::budget::ShardLimits;
-use crate::memory::pool::MemoryPool;
-use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::memory::Occupancy;
 use crate::shard::proposer::concurrency::Concurrency;
 use crate::shard::proposer::{
@@ -44,7 +40,9 @@ use crate::shard::scripts::ReadSite;
 use crate::shard::state::{Awaited, ChangeListener, ShardState, Waiting};
 use kvorum_cluster::{FeatureLevel, Note, ReplicaId, ServerId, ShardId, ShardMachine, Topology};
 use kvorum_keyspace::{NullSink, Slot, command::blocking};
+use kvorum_memory::MemoryPool;
 use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
+use kvorum_replica::{Batch, ReadError, ReplySink};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,26 +115,6 @@ impl Freshness {
         self.settle(applied);
         self.had.map(|had| now.saturating_sub(had))
     }
-}
-
-/// Why reads were not served. Definite: no read ran, and the sink holds no reply of this batch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ReadError {
-    /// This replica cannot prove that it is the leader.
-    #[error("this replica is not the leader")]
-    NotLeader,
-    /// The data of this follower may be older than the configured bound.
-    #[error("this replica is too far behind its leader")]
-    TooStale,
-    /// The session of the batch is closed.
-    #[error("the session is closed")]
-    SessionClosed,
-    /// A cross-slot request has kept one of its slots locked for too long.
-    #[error("a slot is locked")]
-    SlotLocked,
-    /// The script of the command with this index needs the coordinator.
-    #[error("a script needs another shard")]
-    CrossSlot(usize),
 }
 
 /// A read that waits for the log's clock checks this often whether the replica still leads.

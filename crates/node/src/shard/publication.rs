@@ -1,31 +1,22 @@
-//! The pub/sub messages that a batch produces. Sessions store them with its replies.
+//! Converts pub/sub messages to and from the form in which servers send them.
 
-use bytes::Bytes;
-use kvorum_proto::admin::{self as rpc, MessageId};
+use kvorum_proto::admin as rpc;
+use kvorum_replica::{MessageId, Publication};
 
-/// A message to the subscribers of a channel.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Publication {
-    /// The channel.
-    pub channel: Bytes,
-    /// The message.
-    pub message: Bytes,
-    /// Whether the channel belongs to a shard (SPUBLISH).
-    pub sharded: bool,
-    /// Assigned when the message is sent to subscribers.
-    pub id: Option<MessageId>,
-    /// If a batch has published it: a place in the batch's replies that belongs to the reply of its command.
-    pub reply_offset: usize,
+pub(crate) fn encode(Publication { channel, message, sharded, id, .. }: Publication) -> rpc::Publication {
+    rpc::Publication { channel, message, sharded, id: id.map(encode_id), ..Default::default() }
 }
 
-impl From<Publication> for rpc::Publication {
-    fn from(Publication { channel, message, sharded, id, .. }: Publication) -> rpc::Publication {
-        rpc::Publication { channel, message, sharded, id, ..Default::default() }
-    }
+pub(crate) fn decode(
+    rpc::Publication { channel, message, sharded, id, .. }: rpc::Publication,
+) -> Publication {
+    Publication { channel, message, sharded, id: id.map(decode_id), reply_offset: 0 }
 }
 
-impl From<rpc::Publication> for Publication {
-    fn from(rpc::Publication { channel, message, sharded, id, .. }: rpc::Publication) -> Publication {
-        Publication { channel, message, sharded, id, reply_offset: 0 }
-    }
+pub(crate) fn encode_id(MessageId { publisher, sequence, is_ordered }: MessageId) -> rpc::MessageId {
+    rpc::MessageId { publisher, sequence, is_ordered }
+}
+
+pub(crate) fn decode_id(rpc::MessageId { publisher, sequence, is_ordered }: rpc::MessageId) -> MessageId {
+    MessageId { publisher, sequence, is_ordered }
 }

@@ -4,15 +4,15 @@
 //! Only long scripts can be killed or reach their limit of time.
 
 use crate::memory::copies::{CopyKind, CopyLease};
-use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
-use crate::shard::batch::Batch;
 use crate::shard::clock::LogClock;
 use crate::shard::proposer::submission::Submission;
 use kvorum_cluster::WORK_PER_US;
 use kvorum_keyspace::command::RunningFunction;
 use kvorum_keyspace::{Command, DebugConsole, Flags, Halt, Supervisor, Surroundings, argv};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use kvorum_platform::cpu::thread_time;
 use kvorum_raft::Environment;
+use kvorum_replica::Batch;
 use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
 use std::hash::{DefaultHasher, Hasher};

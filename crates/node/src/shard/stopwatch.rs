@@ -1,6 +1,6 @@
 //! Measures how long commands run, for the slow log and for cost statistics. The time for the log, the majority and the network does not count.
 
-use crate::shard::batch::{Batch, ReplySink};
+use kvorum_replica::{Batch, ReplySink};
 use std::time::{Duration, Instant};
 
 /// Times the commands of one batch after the other.

@@ -1,7 +1,7 @@
 //! Helpers for the tests of this crate: commands as batches, and replies as text.
 
-use crate::{Batch, LongRead, ReplySink, Waiter};
 use kvorum_keyspace::{Command, Sink, Slot, Watched, lookup};
+use kvorum_replica::{Batch, LongRead, ReplySink, Waiter};
 use std::cell::Cell;
 use std::sync::Arc;
 

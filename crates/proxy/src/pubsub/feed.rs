@@ -4,16 +4,16 @@
 //! clients never waits, so a slow one delays no other. After a lost connection, the feed resumes at its cursor on
 //! any server, which replays what was missed or reports a gap.
 
-use super::account::Account;
-use super::dial::ServerConnection;
-use super::error::{RETRY_PAUSE, UpstreamError};
-use crate::client::Client;
-use crate::client::pubsub::gaps::Gap;
-use crate::client::pubsub::journal::TICK;
-use crate::client::pubsub::order::Cursor;
-use crate::client::pubsub::{Kind, matching, outbox_limit, send};
+use crate::account::Account;
+use crate::dial::ServerConnection;
+use crate::error::{RETRY_PAUSE, UpstreamError};
 use bytes::Bytes;
-use kvorum_node::{Publication, RESEND_TIME};
+use kvorum_connection::client::Client;
+use kvorum_connection::client::pubsub::gaps::Gap;
+use kvorum_connection::client::pubsub::journal::TICK;
+use kvorum_connection::client::pubsub::order::Cursor;
+use kvorum_connection::client::pubsub::{Kind, matching, outbox_limit, send};
+use kvorum_replica::{Publication, RESEND_TIME};
 use kvorum_resp::client::Reply;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +34,7 @@ const COUNT_BYTES: usize = 256;
 type Name = (Kind, Bytes);
 
 #[derive(Default)]
-pub(super) struct Feed {
+pub(crate) struct Feed {
     state: Mutex<State>,
     changed: Notify,
     progress: watch::Sender<Progress>,
@@ -65,7 +65,7 @@ struct Progress {
 
 /// When a flush gives up while no server answers.
 #[derive(Clone, Copy)]
-pub(super) enum FlushTimeout {
+pub(crate) enum FlushTimeout {
     /// After the hold time.
     Own,
     /// Once the feed has been disconnected for that long, so that a health check does not wait again and again.
@@ -73,16 +73,16 @@ pub(super) enum FlushTimeout {
 }
 
 impl Feed {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.state.lock().members.is_empty()
     }
 
-    pub(super) fn has_member(&self, client: &Client) -> bool {
+    pub(crate) fn has_member(&self, client: &Client) -> bool {
         self.state.lock().members.contains_key(&client.id)
     }
 
     /// Begins to hand messages to a client. A flush confirms it.
-    pub(super) fn subscribe(&self, client: &Arc<Client>, kind: Kind, names: Vec<Vec<u8>>) {
+    pub(crate) fn subscribe(&self, client: &Arc<Client>, kind: Kind, names: Vec<Vec<u8>>) {
         let State { tables, members, unsent, .. } = &mut *self.state.lock();
         for name in names.into_iter().map(Bytes::from) {
             let (_, own) = members.entry(client.id).or_insert_with(|| (Arc::clone(client), BTreeSet::new()));
@@ -93,7 +93,7 @@ impl Feed {
     }
 
     /// Ends these subscriptions of a client.
-    pub(super) fn unsubscribe(&self, client: &Client, names: impl IntoIterator<Item = Name>) {
+    pub(crate) fn unsubscribe(&self, client: &Client, names: impl IntoIterator<Item = Name>) {
         let State { tables, members, unsent, .. } = &mut *self.state.lock();
         let Some((_, own)) = members.get_mut(&client.id) else { return };
         for (kind, name) in names.into_iter().filter(|name| own.remove(name)) {
@@ -111,12 +111,12 @@ impl Feed {
         }
     }
 
-    pub(super) fn names_of(&self, client: &Client) -> BTreeSet<Name> {
+    pub(crate) fn names_of(&self, client: &Client) -> BTreeSet<Name> {
         self.state.lock().members.get(&client.id).map(|(_, names)| names.clone()).unwrap_or_default()
     }
 
     /// Ends all subscriptions of a client, without waiting for the server.
-    pub(super) fn leave(&self, client: &Client) {
+    pub(crate) fn leave(&self, client: &Client) {
         self.unsubscribe(client, self.names_of(client));
         self.changed.notify_one();
     }
@@ -162,7 +162,7 @@ impl Feed {
 
 impl Account {
     /// Waits until all servers have the counts, and the clients have the messages that the home server had.
-    pub(super) async fn flush_feed(self: &Arc<Self>, timeout: FlushTimeout) -> Result<(), UpstreamError> {
+    pub(crate) async fn flush_feed(self: &Arc<Self>, timeout: FlushTimeout) -> Result<(), UpstreamError> {
         let feed = &self.feed;
         let number = {
             let mut state = feed.state.lock();

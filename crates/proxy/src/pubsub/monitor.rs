@@ -3,16 +3,16 @@
 //! Contract: handing a line to the clients never waits, so a slow one delays no other. After a lost connection,
 //! MONITOR continues on the next home server, without the commands in between.
 
-use super::Shared;
-use super::account::Account;
-use super::dial::ServerConnection;
-use super::error::{RETRY_PAUSE, Retries, UpstreamError};
-use super::turns::Party;
-use super::upstream::Purpose;
-use crate::client::Client;
-use crate::client::monitor::OUTBOX_BYTES;
-use crate::command::proxy_protocol::for_proxy::check_request;
-use crate::port::upstream::RunContext;
+use crate::Shared;
+use crate::account::Account;
+use crate::dial::ServerConnection;
+use crate::error::{RETRY_PAUSE, Retries, UpstreamError};
+use crate::turns::Party;
+use crate::upstream::Purpose;
+use kvorum_connection::client::Client;
+use kvorum_connection::client::monitor::OUTBOX_BYTES;
+use kvorum_connection::command::proxy_protocol::for_proxy::check_request;
+use kvorum_connection::command::role::relay::RunContext;
 use kvorum_keyspace::{Error, Outcome};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -25,13 +25,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 type Members = Arc<Mutex<BTreeMap<u64, Arc<Client>>>>;
 
 /// The monitors of one user. Its connection closes when the last one leaves.
-pub(super) struct MonitorFeed {
+pub(crate) struct MonitorFeed {
     members: Members,
     _task: DropGuard,
 }
 
 /// One client's place in a feed. It stays with the user that began it, also after AUTH.
-pub(super) struct Monitoring {
+pub(crate) struct Monitoring {
     feed: Arc<MonitorFeed>,
     client: u64,
 }
@@ -44,7 +44,7 @@ impl Drop for Monitoring {
 
 impl Shared {
     /// Begins to hand the commands of the cluster to a client, if a server permits its user to see them.
-    pub(super) async fn monitor(&self, client: &Arc<Client>) -> Result<Monitoring, Error> {
+    pub(crate) async fn monitor(&self, client: &Arc<Client>) -> Result<Monitoring, Error> {
         let account = self.account_of(client)?;
         let running = account.monitors.lock().upgrade();
         let feed = match running {

@@ -4,14 +4,15 @@
 //! already have. So a message is resent until a server has confirmed it, and from feature level 4 until that server
 //! has passed it on to the others. A message that is given up keeps its number, which shows the servers the gap.
 
-use super::account::Account;
-use super::dial::ServerConnection;
-use super::error::{RETRY_PAUSE, UpstreamError};
-use crate::port::upstream::MessageOrigin;
-use crate::route::UNKNOWN;
+use crate::account::Account;
+use crate::dial::ServerConnection;
+use crate::error::{RETRY_PAUSE, UpstreamError};
+use crate::role::upstream::MessageOrigin;
+use kvorum_connection::route::UNKNOWN;
 use kvorum_endpoint::ClientGeneration;
 use kvorum_keyspace::Error;
-use kvorum_node::{Publication, RESEND_TIME, Reservation};
+use kvorum_memory::Reservation;
+use kvorum_replica::{Publication, RESEND_TIME};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -32,7 +33,7 @@ const IDLE_TIME: Duration = Duration::from_millis(100);
 const QUEUE_FULL: Error = Error::new("OOM too many published messages are waiting in the proxy");
 
 #[derive(Default)]
-pub(super) struct Publisher {
+pub(crate) struct Publisher {
     /// Bounded by `queued_bytes`. Its task starts with the first message.
     queue: OnceLock<mpsc::UnboundedSender<Queued>>,
     /// The bytes of the messages that no server has confirmed.
@@ -78,18 +79,18 @@ impl Queued {
 }
 
 impl Publisher {
-    pub(super) fn lags(&self) -> bool {
+    pub(crate) fn lags(&self) -> bool {
         self.queued_bytes.load(Ordering::Relaxed) >= LAG_BYTES
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queued_bytes.load(Ordering::Relaxed) == 0
     }
 }
 
 impl Account {
     /// Queues a message, and returns where its number of receivers arrives.
-    pub(super) fn publish(
+    pub(crate) fn publish(
         self: &Arc<Self>,
         message: Publication,
         origin: MessageOrigin,

@@ -1,12 +1,12 @@
-//! What the sessions of a proxy need from the servers. The `proxy` module implements it.
+//! What the role of a proxy needs from the servers. Tests replace it.
 
-use crate::client::Client;
-use crate::client::pubsub::Kind;
-use crate::stats::notices::Notice;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kvorum_connection::client::Client;
+use kvorum_connection::command::role::relay::{ListenChange, RunContext};
+use kvorum_connection::stats::notices::Notice;
 use kvorum_keyspace::{Args, Command, Error, Outcome};
-use kvorum_node::Publication;
+use kvorum_replica::Publication;
 use std::sync::Arc;
 
 /// The cluster behind a proxy's port. While no server answers, each future waits at most for the hold time.
@@ -58,22 +58,6 @@ pub(crate) trait Upstream: Send + Sync {
     fn leave(&self, client: &Client);
 }
 
-impl std::fmt::Debug for dyn Upstream {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Upstream")
-    }
-}
-
-/// Whether a forwarded command is part of a transaction, and what else that contains. The numbers are part of
-/// the `KVORUM RUN` protocol.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum RunContext {
-    #[default]
-    Request = 0,
-    Transaction = 1,
-    BesideData = 2,
-}
-
 /// What has published a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum MessageOrigin {
@@ -81,21 +65,4 @@ pub(crate) enum MessageOrigin {
     Command,
     /// A script or transaction that has run.
     Committed,
-}
-
-/// A change to the messages that a client receives.
-#[derive(Debug)]
-pub(crate) enum ListenChange {
-    Subscribe(Kind, Vec<Vec<u8>>),
-    /// Without names, it ends all subscriptions of the kind.
-    Unsubscribe(Kind, Vec<Vec<u8>>),
-    Monitor,
-    /// Changes nothing, and only waits for earlier pushes.
-    Flush,
-    /// Changes nothing, and waits until the servers have the earlier changes.
-    Confirm,
-    /// Ends the subscriptions, and the MONITOR, that the client's session does not have.
-    Prune,
-    /// Ends all subscriptions and MONITOR.
-    Reset,
 }

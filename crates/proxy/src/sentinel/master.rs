@@ -2,12 +2,20 @@
 //!
 //! Contract: it reveals nothing but the proxy's address and the listed names, so it needs no password.
 
-use super::replies::{self, Summary};
-use super::session::{Masters, NO_SUCH_MASTER, Step};
-use crate::port::Port;
 use kvorum_cluster::Address;
+use kvorum_connection::client::Client;
+use kvorum_connection::command::role::Role;
+use kvorum_connection::command::role::reach::Reach;
+use kvorum_connection::command::{Answer, Call, service};
+use kvorum_connection::port::{Port, REDIS_VERSION};
+use kvorum_connection::route::addressing::Addressing;
+use kvorum_connection::sentinel::connection::{Monitored, News};
+use kvorum_connection::sentinel::replies::{self, Summary};
+use kvorum_connection::sentinel::session::{Masters, NO_SUCH_MASTER, Session, Step, asks_for_section};
 use kvorum_keyspace::{Args, Command, Error, Sink};
 use kvorum_resp::RespSink;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// The state of a proxy at one moment.
 pub(crate) struct ProxyFacts {
@@ -17,6 +25,45 @@ pub(crate) struct ProxyFacts {
     pub(crate) names: Vec<String>,
     /// Whether a standby has replaced its cluster. It then names no master, so that clients ask another proxy.
     pub(crate) is_replaced: bool,
+}
+
+/// One connection's view of the proxy.
+pub(crate) struct MonitoredProxy {
+    pub(crate) port: Arc<Port>,
+    pub(crate) client: Arc<Client>,
+    pub(crate) facts: Arc<dyn Fn() -> ProxyFacts + Send + Sync>,
+}
+
+impl Monitored for MonitoredProxy {
+    fn role(&self) -> Arc<dyn Role> {
+        Arc::new(SentinelRole)
+    }
+
+    fn turn(&mut self, session: &mut Session, out: &mut RespSink) -> Step {
+        let facts = (self.facts)();
+        let settings = &self.port.settings;
+        let local = SocketAddr::new(self.client.local.ip(), facts.port);
+        let address = Addressing::of(settings, self.client.peer).endpoint(settings, facts.port, local);
+        session.turn(&ProxyMaster { port: &self.port, facts, address }, out)
+    }
+
+    /// A master that never fails over has no events.
+    fn news(&mut self) -> impl Future<Output = News> + Send {
+        std::future::pending()
+    }
+}
+
+/// Runs the commands about a connection. None of them involves a server.
+pub(crate) struct SentinelRole;
+
+impl Role for SentinelRole {
+    fn reach(&self) -> Reach {
+        Reach::replica()
+    }
+
+    fn run(&self, call: Call<'_>) -> Answer {
+        (service(call.command).ok_or(Error::SYNTAX)?.run)(call)
+    }
 }
 
 /// A proxy as one client of its Sentinel port reaches it.
@@ -40,6 +87,15 @@ impl Masters for ProxyMaster<'_> {
     fn summaries(&self) -> Vec<Summary> {
         let names = self.facts.names.iter().filter(|_| !self.facts.is_replaced);
         names.map(|name| self.summary(name.clone())).collect()
+    }
+
+    /// Only what libraries need of the section `server`.
+    fn info(&self, args: Args<'_>) -> String {
+        if !asks_for_section(args, "server") {
+            return String::new();
+        }
+        let run_id = &self.port.run_id;
+        format!("# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\nrun_id:{run_id}\r\n")
     }
 
     fn is_misnamed(&self, _: &[u8]) -> bool {

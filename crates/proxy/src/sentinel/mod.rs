@@ -2,16 +2,21 @@
 //!
 //! The port has a context of its own, without the cluster's users, so it outlasts the switch to a successor.
 
+pub(crate) mod master;
+
+use super::Shared;
 use super::generation::Blueprint;
-use super::{Shared, shares};
-use crate::connection::accept::listener::open_listener;
-use crate::limits::allowance::Shares;
-use crate::port::role::PortRole;
-use crate::port::server::shutdown::Control;
-use crate::port::{Port, random_hex};
-use crate::sentinel::{self, Monitored, ProxyFacts, SentinelPort};
-use crate::serve::ServeError;
-use kvorum_node::MemoryPool;
+use crate::sentinel::master::{MonitoredProxy, ProxyFacts};
+use kvorum_connection::client::Client;
+use kvorum_connection::connection::accept::listener::open_listener;
+use kvorum_connection::limits::allowance::Shares;
+use kvorum_connection::port::role::PortRole;
+use kvorum_connection::port::server::shutdown::Control;
+use kvorum_connection::port::{Port, random_hex};
+use kvorum_connection::process::listeners::ServeError;
+use kvorum_connection::sentinel::{self, SentinelPort};
+use kvorum_connection::stats::clock;
+use kvorum_memory::MemoryPool;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tracing::info;
@@ -20,7 +25,7 @@ use tracing::info;
 const CONNECTION_RATIO: u64 = 8;
 
 /// `None` without `--sentinel-port`. SENTINEL MASTERS lists `names` beside the servers' name.
-pub(super) fn open(
+pub(crate) fn open(
     blueprint: &Blueprint,
     names: Vec<String>,
     current: watch::Receiver<Arc<Shared>>,
@@ -29,7 +34,7 @@ pub(super) fn open(
     let Some(address) = config.sentinel() else { return Ok(None) };
     let listener = open_listener(address).map_err(|source| ServeError::Listen { address, source })?;
     let server = blueprint.settings.context(Control::default(), MemoryPool::default(), "");
-    let all = shares(config.maxmemory_clients);
+    let all = blueprint.shares;
     server.allowance.set(Shares { connections: all.connections / CONNECTION_RATIO, ..all });
     let mut port = Port::new(address.port(), 0, random_hex(), server);
     port.role = PortRole::ProxySentinel;
@@ -44,5 +49,11 @@ pub(super) fn open(
         ProxyFacts { port: shared.port.number, names, is_replaced: shared.port.shows_replacement() }
     };
     info!(%address, "serving clients on the Sentinel port");
-    Ok(Some(sentinel::open(listener, port, Monitored::Proxy(Box::new(facts)))))
+    let facts = Arc::new(facts);
+    let monitor = move |port: &Arc<Port>, client: &Arc<Client>| MonitoredProxy {
+        port: Arc::clone(port),
+        client: Arc::clone(client),
+        facts: facts.clone(),
+    };
+    Ok(Some(sentinel::open(listener, port, clock::after, monitor)))
 }

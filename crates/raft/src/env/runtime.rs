@@ -2,7 +2,7 @@
 
 use std::{pin::Pin, sync::LazyLock, time::Duration};
 
-use tokio::runtime::{Handle, RuntimeFlavor};
+pub use kvorum_memory::{block_in_place, copying};
 
 use crate::env::clock::{BootClock, Clock, Environment};
 
@@ -48,17 +48,6 @@ fn turn_in(interval: Duration, now: Duration, begin: Duration) -> Duration {
     latest - Duration::from_nanos(past as u64)
 }
 
-/// Runs work that takes long or waits for the disk, and lets other tasks run meanwhile. Otherwise the tasks that this thread
-/// would run next have to wait: heartbeats and votes are among them, and there may be no other thread for them.
-pub fn block_in_place<R>(work: impl FnOnce() -> R) -> R {
-    let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
-    if flavor.is_ok_and(|flavor| flavor == RuntimeFlavor::MultiThread) {
-        tokio::task::block_in_place(work)
-    } else {
-        work()
-    }
-}
-
 /// Runs work that blocks on the disk or takes long: on a thread of its own, or in a simulation on this thread.
 pub async fn blocking<T: Send + 'static>(
     environment: &Environment,
@@ -71,13 +60,6 @@ pub async fn blocking<T: Send + 'static>(
         Ok(result) => result,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
-}
-
-/// Runs work that copies this many bytes, and [gives way](block_in_place) if they are megabytes. New memory is slow, because the kernel clears it
-/// first.
-#[inline]
-pub fn copying<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
-    if bytes > 1 << 20 { block_in_place(work) } else { work() }
 }
 
 /// Sleeps until the environment's clock shows `deadline`, or a little longer, together with the other tasks of this process.

@@ -1,5 +1,6 @@
 //! `kvorum backup` and `kvorum restore`. The crate `kvorum-backup` does the work; this module locks directories and prints the result.
 
+use kvorum::DATA_DIRECTORY;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -292,7 +293,7 @@ fn list(store: &Store, only: Option<&str>) -> Result<()> {
 impl RestoreArgs {
     fn configs(&self) -> Result<Vec<Config>> {
         let load = |file: Option<PathBuf>| {
-            Config::load(file.as_deref(), &|name| std::env::var(name).ok(), Source::default())
+            Config::load(file.as_deref(), &|name| std::env::var(name).ok(), Source::default(), DATA_DIRECTORY)
         };
         match (&self.config[..], self.verify) {
             ([], true) => Ok(Vec::new()),

@@ -66,8 +66,12 @@ impl Sources {
                 None => {}
             }
         }
-        let mut config =
-            Config::load(self.file().as_deref(), &|name| std::env::var(name).ok(), self.flags.clone())?;
+        let mut config = Config::load(
+            self.file().as_deref(),
+            &|name| std::env::var(name).ok(),
+            self.flags.clone(),
+            kvorum::DATA_DIRECTORY,
+        )?;
         config.warnings.extend(warnings);
         Ok(config)
     }

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The configuration of the server, from `file` or else from the file that this machine has.
 pub(super) fn config(file: Option<PathBuf>, flags: Source) -> Result<Config> {
     let file = file.or_else(self::file);
-    Ok(Config::read(file.as_deref(), &|name| std::env::var(name).ok(), flags)?)
+    Ok(Config::read(file.as_deref(), &|name| std::env::var(name).ok(), flags, kvorum::DATA_DIRECTORY)?)
 }
 
 /// The configuration file that this machine has.

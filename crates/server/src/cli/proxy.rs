@@ -5,7 +5,7 @@
 
 use anyhow::{Context, Result};
 use kvorum_config::{ProxyConfig, ProxyFlags};
-use kvorum_frontend::{Proxy, ProxyError};
+use kvorum_proxy::{Proxy, ProxyError};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};

@@ -297,7 +297,7 @@ async fn join(node: &Node, config: &Config, seed: &str) -> Result<(), String> {
 
 /// `own` is the peer address of this server.
 async fn create(node: &Node, config: &Config, own: &str, servers: Vec<String>) -> Result<(), String> {
-    let cluster = config.new_cluster(servers);
+    let cluster = crate::node::new_cluster(config, servers);
     connect(node, own).await?.create_cluster(&cluster).await.map(drop).map_err(|error| error.to_string())
 }
 

@@ -2,7 +2,7 @@
 
 #![expect(unsafe_code, reason = "a counting allocator has to implement GlobalAlloc")]
 
-use kvorum_node::{MemoryPool, MemoryUse};
+use kvorum_memory::{MemoryPool, MemoryUse};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::Mutex;

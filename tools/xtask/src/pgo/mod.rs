@@ -17,7 +17,7 @@ pub use pipeline::Pipeline;
 
 /// The modules that a replicated write passes through.
 const WRITE_PATH: [&str; 5] = [
-    "kvorum_frontend::connection",
+    "kvorum_connection::connection",
     "kvorum_node::shard",
     "kvorum_raft::wal",
     "kvorum_raft::transport",

@@ -16,11 +16,13 @@ pub(super) const SHARED_PATHS: &str = "Cargo. rust-toolchain.toml .cargo/ tools/
     tools/xtask/link-statically.sh tests/Cargo.toml tests/main.rs tests/e2e/mod.rs tests/compat/requirements.txt";
 
 const DATA: &str = "crates/keyspace/ crates/script/ crates/json/ crates/probabilistic/ crates/value/";
-const REPLICATION: &str = "crates/raft/ crates/node/ crates/cluster/ crates/proto/ crates/platform/";
-const CLIENTS: &str = "crates/frontend/ crates/endpoint/ crates/resp/ crates/tls/";
+const REPLICATION: &str = "crates/raft/ crates/node/ crates/replica/ crates/memory/ crates/cluster/ \
+    crates/proto/ crates/platform/";
+const CLIENTS: &str = "crates/connection/ crates/frontend/ crates/proxy/ crates/replica/ crates/endpoint/ \
+    crates/resp/ crates/tls/";
 const SERVER: &str =
     "crates/server/ crates/config/ crates/platform/ crates/node/src/admin/ crates/node/src/node/";
-const MONITORING: &str = "crates/monitoring/ crates/node/src/health/ crates/frontend/src/stats/ \
+const MONITORING: &str = "crates/monitoring/ crates/node/src/health/ crates/connection/src/stats/ \
     crates/frontend/src/serve/status/ \
     crates/node/src/memory/ crates/node/src/local/capacity.rs crates/node/src/membership/divergence/ \
     crates/node/src/membership/log_watcher.rs";
@@ -30,7 +32,8 @@ const PEERS: &str = "crates/raft/src/transport/ crates/node/src/peer/ crates/nod
     crates/node/src/membership/announce.rs";
 const IMPORT: &str = "crates/transfer/ crates/progress/ tests/transfer/";
 const MEMORY: &str = "crates/allocator/ crates/global-allocator/ crates/keyspace/ crates/value/ crates/cluster/ \
-    crates/node/ crates/config/src/memory/ crates/frontend/src/limits/memory/";
+    crates/node/ crates/config/src/memory/ crates/frontend/src/memory/ crates/memory/ \
+    crates/connection/src/limits/memory/";
 const SIMULATOR: &str = "jepsen/ tests/sim/ tests/corpus/ tools/bugs/";
 const PYTHON: &str = "tests/compat/redis_py tests/compat/waiting.py tests/compat/programs/";
 const RUNBOOKS: &str =

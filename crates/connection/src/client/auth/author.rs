@@ -1,31 +1,29 @@
 //! The client behind a command that changes the cluster.
 //!
 //! A request is admitted by this server's copy of the users, which is stale after a pause or a partition.
-//! Contract: a command that passes [`Author::confirm`] was allowed by the cluster's users at some time after it
+//! Contract: a command that a server has confirmed was allowed by the cluster's users at some time after it
 //! arrived.
 
 use crate::acl::{Context, DEFAULT, Denial, User};
 use crate::client::Client;
-use crate::route::CLUSTER_DOWN;
-use kvorum_keyspace::{ArgVec, Args, Command, Error, Outcome};
-use kvorum_node::Node;
+use kvorum_keyspace::{ArgVec, Args, Command, Outcome};
 use std::sync::Arc;
 
 /// A client and its request.
-pub(crate) struct Author {
+pub struct Author {
     client: Arc<Client>,
     command: &'static Command,
     args: Vec<Vec<u8>>,
 }
 
 impl Author {
-    pub(crate) fn new(client: &Arc<Client>, command: &'static Command, args: Args<'_>) -> Author {
+    pub fn new(client: &Arc<Client>, command: &'static Command, args: Args<'_>) -> Author {
         Author { client: Arc::clone(client), command, args: args.iter().map(|arg| arg.to_vec()).collect() }
     }
 
     /// Whether this client's failovers need confirmation. Those of `default`, which cannot be deleted, do not,
     /// so that they work while the meta group has no majority.
-    pub(crate) fn confirms_failovers(client: &Client) -> bool {
+    pub fn confirms_failovers(client: &Client) -> bool {
         client.login().name() != DEFAULT
     }
 
@@ -34,14 +32,8 @@ impl Author {
         self.client.login().name().to_vec()
     }
 
-    /// Brings this server's users up to date, and checks the request again.
-    pub(crate) async fn confirm(&self, node: &Node) -> Outcome {
-        node.refresh_users().await.map_err(|_| Error::new(CLUSTER_DOWN))?;
-        self.check_login()
-    }
-
     /// Checks the request against the client's login, which allows nothing once it is revoked.
-    pub(super) fn check_login(&self) -> Outcome {
+    pub fn check_login(&self) -> Outcome {
         self.client.if_restricted(|user| self.check_user(Some(user))).unwrap_or(Ok(()))
     }
 

@@ -7,7 +7,7 @@ use super::Users;
 use crate::acl::{Context, DEFAULT, Denial, Denied};
 use kvorum_keyspace::command::routed;
 use kvorum_keyspace::{Command, Error, Flags, argv};
-use kvorum_node::{Revoker, Waiter};
+use kvorum_replica::{Revoker, Waiter};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,12 +31,12 @@ struct BlockedCommand {
 
 /// Why a blocked command may not continue.
 #[derive(Debug)]
-pub(crate) struct Revocation {
-    pub(crate) error: Error,
+pub struct Revocation {
+    pub error: Error,
     /// The entry for ACL LOG.
-    pub(crate) denied: Option<Denied>,
+    pub denied: Option<Denied>,
     /// The command is a read, so the error replaces even a reply that it got meanwhile.
-    pub(crate) is_read: bool,
+    pub is_read: bool,
 }
 
 impl BlockedCommand {
@@ -63,7 +63,7 @@ impl BlockedCommand {
 
 impl Users {
     /// Checks all blocked commands against the current users.
-    pub(crate) fn review_blocked(&self) {
+    pub fn review_blocked(&self) {
         for blocked in self.blocked.lock().by_id.values_mut() {
             blocked.review(self);
         }
@@ -71,14 +71,14 @@ impl Users {
 }
 
 /// Keeps a blocked command under review until it is dropped.
-pub(crate) struct PermissionWatch {
+pub struct PermissionWatch {
     blocked: Arc<Mutex<BlockedCommands>>,
     id: u64,
-    pub(crate) revoked: oneshot::Receiver<Revocation>,
+    pub revoked: oneshot::Receiver<Revocation>,
 }
 
 impl PermissionWatch {
-    pub(crate) fn new(users: &Users, user: &[u8], waiter: &Waiter) -> PermissionWatch {
+    pub fn new(users: &Users, user: &[u8], waiter: &Waiter) -> PermissionWatch {
         let (sender, revoked) = oneshot::channel();
         let mut command = BlockedCommand {
             user: user.to_vec(),

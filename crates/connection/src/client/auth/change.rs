@@ -7,18 +7,17 @@ use crate::stats::clock::{self, wall_time};
 use futures::future::BoxFuture;
 use kvorum_cluster::{UserChange, UserChanges};
 use kvorum_keyspace::Error;
-use kvorum_node::{Node, UsersError};
+use kvorum_replica::UsersError;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Passes changes to the cluster.
-pub(crate) type UserStore =
-    Box<dyn Fn(UserChanges) -> BoxFuture<'static, Result<(), UsersError>> + Send + Sync>;
+pub type UserStore = Box<dyn Fn(UserChanges) -> BoxFuture<'static, Result<(), UsersError>> + Send + Sync>;
 
 /// The users that an edit reads or changes.
 #[derive(Clone, Copy)]
-pub(crate) enum Scope<'a> {
+pub enum Scope<'a> {
     All,
     /// These, and `default`.
     Named(&'a [Vec<u8>]),
@@ -34,7 +33,7 @@ impl Scope<'_> {
 
 /// Lets `edit` change the users of `scope`, at the given time in milliseconds since the Unix epoch. It runs again when another change came first.
 /// The change is stored only while the user of `author` may make it. The server's own configuration has no author.
-pub(crate) async fn change<T>(
+pub async fn change<T>(
     users: &Users,
     store: &UserStore,
     author: Option<&Author>,
@@ -89,20 +88,15 @@ pub(crate) async fn change<T>(
     }
 }
 
-/// The store of a node's cluster.
-pub(crate) fn store_of(node: Node) -> UserStore {
-    Box::new(move |changes| node.change_users(changes))
-}
-
 /// Gives `default` this password, as `requirepass` does.
-pub(crate) fn set_password(users: &mut UserMap, password: &[u8], now_ms: u64) {
+pub fn set_password(users: &mut UserMap, password: &[u8], now_ms: u64) {
     if let Some(user) = users.get_mut(DEFAULT) {
         *user = Arc::new(user.with_password(password, now_ms));
     }
 }
 
 /// Replaces all users by those of a file. A file without `default` leaves that user as it is, so that it opens no server.
-pub(crate) fn replace(users: &mut UserMap, of_file: &UserMap, now_ms: u64) {
+pub fn replace(users: &mut UserMap, of_file: &UserMap, now_ms: u64) {
     users.retain(|name, _| name == DEFAULT || of_file.contains_key(name));
     for (name, user) in of_file {
         let old = users.remove(name).unwrap_or_else(|| Arc::new(User::new(user.catalog(), name)));

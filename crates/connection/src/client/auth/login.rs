@@ -31,7 +31,7 @@ const ADDRESSES: usize = 4096;
 
 /// The recent failed logins of each address.
 #[derive(Debug, Default)]
-pub(crate) struct Failures(Mutex<HashMap<Option<IpAddr>, RecentFailures>>);
+pub struct Failures(Mutex<HashMap<Option<IpAddr>, RecentFailures>>);
 
 #[derive(Debug)]
 struct RecentFailures {
@@ -62,12 +62,7 @@ impl Failures {
 
 /// Records a failed login in ACL LOG and in the server's log. `client` describes the connection. Returns how
 /// long its answer has to wait.
-pub(crate) fn fail(
-    users: &Users,
-    (name, command): (&[u8], &[u8]),
-    address: IpAddr,
-    client: String,
-) -> Duration {
+pub fn fail(users: &Users, (name, command): (&[u8], &[u8]), address: IpAddr, client: String) -> Duration {
     let denied = Denied::new(Reason::Auth, Context::Request, command, name);
     users.denials.record(denied, client, users.settings.acllog_max_len.get());
     let failures = users.failures.count(address);
@@ -96,7 +91,7 @@ pub(crate) fn log_in(users: &Users, client: &Client, name: &[u8], password: Opti
 }
 
 /// In a proxy: logs in a client whose password a server has accepted. Returns false if the user is gone.
-pub(crate) fn log_in_verified(users: &Users, client: &Client, name: &[u8]) -> bool {
+pub fn log_in_verified(users: &Users, client: &Client, name: &[u8]) -> bool {
     let state = users.state.read();
     let Some(user) = state.current().get(name) else { return false };
     // A proxy has no hashes with which to review the login, so it counts as older than any password change.
@@ -128,7 +123,7 @@ pub(crate) fn is_anonymous_admin(users: &Users, client: &Client, top: &Command, 
 
 /// Gives a client the current rights of its user. Disconnects it when the user is gone, or may not have its
 /// subscriptions.
-pub(crate) fn review(users: &Users, client: &Client) {
+pub fn review(users: &Users, client: &Client) {
     client.change_login(|login| {
         let known = users.state.read().current().get(login.name()).cloned();
         if known.as_ref().map(Arc::as_ptr) == login.user.as_ref().map(Arc::as_ptr) {

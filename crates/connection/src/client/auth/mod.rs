@@ -3,59 +3,56 @@
 //! The topology stores the users. While it has no `default` user, that one is derived from this server's
 //! `requirepass`.
 
-mod administrators;
 mod author;
-pub(crate) mod blocked;
-pub(crate) mod change;
-pub(crate) mod login;
-pub(crate) mod offer;
+pub mod blocked;
+pub mod change;
+pub mod login;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use author::Author;
+pub use author::Author;
 
 use crate::acl::{Catalog, DEFAULT, DenialLog, User, UserMap, to_bytes};
 use kvorum_cluster::StoredUsers;
 use kvorum_config::{Password, Settings};
-use kvorum_node::NodeConfig;
 use parking_lot::{RecursiveRwLock, RecursiveRwLockUpgradableReadGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The users that a server knows, shared by its ports.
 #[derive(Debug)]
-pub(crate) struct Users {
-    settings: Arc<Settings>,
-    pub(crate) catalog: &'static Catalog,
-    state: RecursiveRwLock<State>,
+pub struct Users {
+    pub settings: Arc<Settings>,
+    pub catalog: &'static Catalog,
+    pub state: RecursiveRwLock<State>,
     /// The server belongs to a cluster whose users it does not know yet, so no client gets in.
     are_unknown: AtomicBool,
     /// The server has a cluster secret, and is not a member of a cluster yet.
     admin_needs_password: AtomicBool,
-    pub(crate) denials: DenialLog,
-    pub(crate) failures: login::Failures,
+    pub denials: DenialLog,
+    pub failures: login::Failures,
     blocked: Arc<parking_lot::Mutex<blocked::BlockedCommands>>,
     /// Held while this server changes users.
     changing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+pub struct State {
     /// The users of the topology, and the same with their rules worked out.
     stored: StoredUsers,
-    of_cluster: UserMap,
+    pub of_cluster: UserMap,
     /// The users of `aclfile` until the cluster has them. They count while it has none.
-    of_file: UserMap,
+    pub of_file: UserMap,
 }
 
 impl State {
-    fn current(&self) -> &UserMap {
+    pub fn current(&self) -> &UserMap {
         if self.of_cluster.is_empty() { &self.of_file } else { &self.of_cluster }
     }
 }
 
 impl Users {
-    pub(crate) fn new(settings: Arc<Settings>, catalog: &'static Catalog) -> Users {
+    pub fn new(settings: Arc<Settings>, catalog: &'static Catalog) -> Users {
         Users {
             settings,
             catalog,
@@ -70,23 +67,23 @@ impl Users {
     }
 
     /// Admits no client until the next [`follow`](Self::follow).
-    pub(crate) fn await_cluster(&self) {
+    pub fn await_cluster(&self) {
         self.are_unknown.store(true, Ordering::Release);
     }
 
     /// Sets whether clients without a password are denied administrative commands, whatever their user may
     /// do.
-    pub(crate) fn set_admin_needs_password(&self, is_needed: bool) {
+    pub fn set_admin_needs_password(&self, is_needed: bool) {
         self.admin_needs_password.store(is_needed, Ordering::Release);
     }
 
-    pub(crate) fn are_unknown(&self) -> bool {
+    pub fn are_unknown(&self) -> bool {
         self.are_unknown.load(Ordering::Acquire)
     }
 
     /// Takes over the users of a topology. Returns whether they have changed, so that the caller has to
     /// [review](login::review) all clients.
-    pub(crate) fn follow(&self, stored: &StoredUsers) -> bool {
+    pub fn follow(&self, stored: &StoredUsers) -> bool {
         let state = self.state.upgradable_read();
         let mut changes = Vec::new();
         for (name, user) in stored.changes_since(&state.stored) {
@@ -108,23 +105,23 @@ impl Users {
     }
 
     /// Whether a new connection has to log in before any other command.
-    pub(crate) fn needs_login(&self) -> bool {
+    pub fn needs_login(&self) -> bool {
         let default = self.state.read().current().get(DEFAULT).map(|user| !user.admits(None));
         self.are_unknown() || default.unwrap_or_else(|| self.settings.requirepass.is_set())
     }
 
     /// The user with this name.
-    pub(crate) fn get(&self, name: &[u8]) -> Option<Arc<User>> {
+    pub fn get(&self, name: &[u8]) -> Option<Arc<User>> {
         self.stored(name).or_else(|| (name == DEFAULT).then(|| self.own_default()))
     }
 
     /// The same, without a `default` user that is derived from `requirepass`.
-    pub(crate) fn stored(&self, name: &[u8]) -> Option<Arc<User>> {
+    pub fn stored(&self, name: &[u8]) -> Option<Arc<User>> {
         self.state.read().current().get(name).cloned()
     }
 
     /// All users.
-    pub(crate) fn all(&self) -> UserMap {
+    pub fn all(&self) -> UserMap {
         let users = self.state.read().current().clone();
         self.with_default(users)
     }
@@ -140,7 +137,7 @@ impl Users {
 
     /// `requirepass` for CONFIG GET and REWRITE. The cluster has only hashes, so a password that another
     /// server has set is not known here.
-    pub(crate) fn shown_password(&self) -> Password {
+    pub fn shown_password(&self) -> Password {
         let own = self.settings.requirepass.get();
         if self.get(DEFAULT).is_some_and(|user| user.has_password(own.reveal())) {
             own
@@ -151,27 +148,12 @@ impl Users {
 
     /// A sentence if clients on other machines get in without a password. None does while the cluster's users
     /// are unknown.
-    pub(crate) fn client_exposure(&self) -> Option<String> {
+    pub fn client_exposure(&self) -> Option<String> {
         let bind = self.settings.start.bind;
         let is_open = !self.needs_login()
             && !self.settings.protected_mode.get()
             && !self.settings.needs_client_certificates();
         (is_open && !bind.to_canonical().is_loopback())
             .then(|| format!("clients on {bind} need no password; set requirepass or protected-mode"))
-    }
-
-    /// A sentence for each way in which other machines get in without a password or a secret.
-    pub(crate) fn exposures(&self, node: &NodeConfig) -> Vec<String> {
-        let peer = self.settings.start.peer();
-        let remedy = match &node.peer_tls {
-            _ if peer.ip().to_canonical().is_loopback() => None,
-            _ if node.access.is_guarded() == Some(true) => None,
-            Some(tls) if tls.is_required() => None,
-            Some(_) => Some("that ends once all servers run with the secret"),
-            None => Some("set cluster-secret-file"),
-        };
-        let peers =
-            remedy.map(|remedy| format!("any machine that reaches {peer} controls the cluster; {remedy}"));
-        self.client_exposure().into_iter().chain(peers).collect()
     }
 }

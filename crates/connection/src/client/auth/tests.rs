@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::acl::tests::{split, user};
-use crate::serve::COMMANDS;
+use crate::process::COMMAND_SET;
 use crate::testing::port;
 use std::time::Duration;
 
@@ -52,12 +52,12 @@ async fn a_change_ends_when_the_deletion_of_its_author_came_first() {
     let store: change::UserStore = Box::new(move |changes| {
         assert_eq!(changes["ann"].from.as_ref(), Some(&ann), "the entry depends on its author");
         users.follow(&StoredUsers::new());
-        Box::pin(async { Err(kvorum_node::UsersError::Outdated) })
+        Box::pin(async { Err(kvorum_replica::UsersError::Outdated) })
     });
     let args = split("ACL SETUSER bob");
-    let author = Author::new(&client, COMMANDS.acl.find(b"acl|setuser").unwrap(), &args);
+    let author = Author::new(&client, COMMAND_SET.acl.find(b"acl|setuser").unwrap(), &args);
     let edit = |users: &mut UserMap, _| {
-        Ok(users.insert(b"bob".to_vec(), Arc::new(User::new(&COMMANDS.acl, b"bob"))))
+        Ok(users.insert(b"bob".to_vec(), Arc::new(User::new(&COMMAND_SET.acl, b"bob"))))
     };
     let error = change::change(
         &port.server.users,

@@ -7,7 +7,7 @@ use super::Kind;
 use super::feed_counts::FeedTopic;
 use bytes::Bytes;
 use kvorum_cluster::ServerId;
-use kvorum_node::Reservation;
+use kvorum_memory::Reservation;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,13 +19,13 @@ const ENTRY_BYTES: u64 = 64;
 
 /// The backlogs of all peers.
 #[derive(Debug, Default)]
-pub(crate) struct Announcements {
+pub struct Announcements {
     state: Mutex<State>,
     progress: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+pub struct State {
     /// Counts the changes.
     version: u64,
     has_monitors: bool,
@@ -50,24 +50,24 @@ struct Backlog {
 
 /// Wakes the task that sends to one peer.
 #[derive(Debug, Default)]
-pub(crate) struct BacklogSignals {
-    pub(crate) changed: Notify,
+pub struct BacklogSignals {
+    pub changed: Notify,
     /// A client may be waiting.
-    pub(crate) urgent: Notify,
+    pub urgent: Notify,
 }
 
 /// A backlog that is being sent.
-pub(crate) struct Unannounced {
-    pub(crate) version: u64,
-    pub(crate) has_monitors: bool,
+pub struct Unannounced {
+    pub version: u64,
+    pub has_monitors: bool,
     /// `None` for all names.
-    pub(crate) names: Option<BTreeSet<(Kind, Bytes)>>,
+    pub names: Option<BTreeSet<(Kind, Bytes)>>,
     /// `None` for all feeds.
-    pub(crate) feeds: Option<BTreeSet<FeedTopic>>,
+    pub feeds: Option<BTreeSet<FeedTopic>>,
 }
 
 impl Announcements {
-    pub(crate) fn add_peer(&self, peer: ServerId, memory: Reservation) -> Arc<BacklogSignals> {
+    pub fn add_peer(&self, peer: ServerId, memory: Reservation) -> Arc<BacklogSignals> {
         let signals = Arc::default();
         let backlog = Backlog {
             names: None,
@@ -83,7 +83,7 @@ impl Announcements {
         signals
     }
 
-    pub(crate) fn remove_peer(&self, peer: ServerId) {
+    pub fn remove_peer(&self, peer: ServerId) {
         self.state.lock().peers.remove(&peer);
         self.progress.notify_waiters();
     }
@@ -143,7 +143,7 @@ impl Announcements {
     }
 
     /// Empties a peer's backlog. [`acknowledge`](Self::acknowledge) or [`fail`](Self::fail) must follow.
-    pub(crate) fn take(&self, peer: ServerId) -> Option<Unannounced> {
+    pub fn take(&self, peer: ServerId) -> Option<Unannounced> {
         let State { version, has_monitors, peers } = &mut *self.state.lock();
         let backlog = peers.get_mut(&peer)?;
         backlog.memory.set(0);
@@ -152,7 +152,7 @@ impl Announcements {
         Some(Unannounced { version: *version, has_monitors: *has_monitors, names, feeds })
     }
 
-    pub(crate) fn acknowledge(&self, peer: ServerId, version: u64, is_in_use: bool) {
+    pub fn acknowledge(&self, peer: ServerId, version: u64, is_in_use: bool) {
         self.settle(peer, |backlog| {
             backlog.acknowledged = version;
             backlog.is_failing = false;
@@ -161,7 +161,7 @@ impl Announcements {
     }
 
     /// Nobody waits for this peer until it has acknowledged all counts.
-    pub(crate) fn fail(&self, peer: ServerId) {
+    pub fn fail(&self, peer: ServerId) {
         self.settle(peer, |backlog| {
             backlog.names = None;
             backlog.awaited = 0;

@@ -12,7 +12,7 @@ use super::{Channels, Kind, Subscribers, matching};
 use bytes::Bytes;
 use kvorum_cluster::ServerId;
 use kvorum_keyspace::glob;
-use kvorum_node::{MemoryPool, MemoryUse, Reservation};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -33,39 +33,39 @@ pub(super) fn counts_limit(pool: &MemoryPool) -> u64 {
 
 /// The port that reports a count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum CountScope {
+pub enum CountScope {
     Endpoint,
     DataPort(u16),
 }
 
 /// The subscribers of one name on one server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct SubscriberCount {
+pub struct SubscriberCount {
     endpoint: u32,
     data_ports: u32,
 }
 
 /// New counts of a server. Their names travel beside it, in the same order.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct CountUpdate {
-    pub(crate) from: ServerId,
+pub struct CountUpdate {
+    pub from: ServerId,
     /// How often the sender has started, and the number of the update since then.
-    pub(crate) sequence: (u64, u64),
+    pub sequence: (u64, u64),
     /// Whether it replaces all earlier counts.
-    pub(crate) is_reset: bool,
-    pub(crate) has_monitors: bool,
-    pub(crate) counts: Vec<(Kind, SubscriberCount)>,
+    pub is_reset: bool,
+    pub has_monitors: bool,
+    pub counts: Vec<(Kind, SubscriberCount)>,
     /// The changes of the feeds that the sender hosts. Their names follow those of `counts`.
     #[serde(default)]
-    pub(crate) feeds: Vec<(FeedKey, FeedChange)>,
+    pub feeds: Vec<(FeedKey, FeedChange)>,
 }
 
 /// The facts about the cluster that determine which subscribers count.
-pub(crate) struct Membership {
-    pub(crate) me: ServerId,
+pub struct Membership {
+    pub me: ServerId,
     /// The leader's server in standalone mode.
-    pub(crate) leader: Option<ServerId>,
-    pub(crate) is_alive: Box<dyn Fn(ServerId) -> bool + Send + Sync>,
+    pub leader: Option<ServerId>,
+    pub is_alive: Box<dyn Fn(ServerId) -> bool + Send + Sync>,
 }
 
 /// What the other servers have announced.
@@ -128,7 +128,7 @@ impl Channels {
     }
 
     /// Sets the ports that cluster clients see as nodes; none in standalone mode.
-    pub(crate) fn set_node_ports(&self, ports: Vec<u16>) {
+    pub fn set_node_ports(&self, ports: Vec<u16>) {
         *self.node_ports.write() = ports.into();
     }
 
@@ -159,7 +159,7 @@ impl Channels {
     }
 
     /// The reply to PUBLISH.
-    pub(crate) fn receivers(&self, channel: &[u8], sharded: bool, scope: CountScope) -> usize {
+    pub fn receivers(&self, channel: &[u8], sharded: bool, scope: CountScope) -> usize {
         fn sum<T>(
             tables: &[BTreeMap<Bytes, T>; 3],
             (channel, sharded): (&[u8], bool),
@@ -192,7 +192,7 @@ impl Channels {
     }
 
     /// The names with subscribers. With a pattern, only those that match it.
-    pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>, scope: CountScope) -> BTreeSet<Bytes> {
+    pub fn names(&self, kind: Kind, pattern: Option<&[u8]>, scope: CountScope) -> BTreeSet<Bytes> {
         let select = |name: &Bytes, count| {
             (count > 0 && pattern.is_none_or(|pattern| glob::matches(pattern, name, false)))
                 .then(|| name.clone())
@@ -216,7 +216,7 @@ impl Channels {
     }
 
     /// Number of [`names`](Self::names) in bounded time. Above [`EXACT_NAMES`], a name counts once per server.
-    pub(crate) fn estimate_names(&self, kind: Kind, scope: CountScope) -> usize {
+    pub fn estimate_names(&self, kind: Kind, scope: CountScope) -> usize {
         let remote: usize =
             self.remote.read().counted(scope).map(|(peer, _)| peer.tables[kind as usize].len()).sum();
         let remote = remote + self.feeds.read().totals[kind as usize].len();
@@ -233,7 +233,7 @@ impl Channels {
 
     /// The other servers that need the notifications of a channel. `None` for all, because a proxy listens, and may
     /// move to any of them.
-    pub(crate) fn remote_listeners(&self, channel: &[u8]) -> Option<Vec<ServerId>> {
+    pub fn remote_listeners(&self, channel: &[u8]) -> Option<Vec<ServerId>> {
         if matching(&self.feeds.read().totals, channel, false).next().is_some() {
             return None;
         }
@@ -242,19 +242,19 @@ impl Channels {
     }
 
     /// Whether any other server has announced a subscription, or a proxy has one.
-    pub(crate) fn has_remote_subscribers(&self) -> bool {
+    pub fn has_remote_subscribers(&self) -> bool {
         let has_feeds = !self.feeds.read().is_empty();
         has_feeds || self.remote.read().peers.values().flat_map(|peer| &peer.tables).any(|it| !it.is_empty())
     }
 
     /// The other servers whose endpoint has a MONITOR client.
-    pub(crate) fn monitoring_servers(&self) -> Vec<ServerId> {
+    pub fn monitoring_servers(&self) -> Vec<ServerId> {
         let remote = self.remote.read();
         remote.select(|id, peer| peer.has_monitors && remote.is_alive(id))
     }
 
     /// Follows a new view, and forgets the servers that have left.
-    pub(crate) fn set_membership(&self, membership: Membership, is_member: impl Fn(ServerId) -> bool) {
+    pub fn set_membership(&self, membership: Membership, is_member: impl Fn(ServerId) -> bool) {
         self.shares_data_ports.store(membership.leader.is_some(), Ordering::Relaxed);
         let mut remote = self.remote.write();
         // A new server may announce itself before this one's topology contains it.
@@ -265,7 +265,7 @@ impl Channels {
     }
 
     /// The counts to announce for these names, or for all.
-    pub(crate) fn local_counts(
+    pub fn local_counts(
         &self,
         names: Option<BTreeSet<(Kind, Bytes)>>,
     ) -> Vec<(Bytes, (Kind, SubscriberCount))> {
@@ -293,15 +293,12 @@ impl Channels {
     }
 
     /// The changes to announce for these topics, or for all feeds that this server hosts.
-    pub(crate) fn feed_changes(
-        &self,
-        topics: Option<BTreeSet<FeedTopic>>,
-    ) -> Vec<(Bytes, (FeedKey, FeedChange))> {
+    pub fn feed_changes(&self, topics: Option<BTreeSet<FeedTopic>>) -> Vec<(Bytes, (FeedKey, FeedChange))> {
         self.feeds.read().changes(topics)
     }
 
     /// Applies a peer's update, unless a later one has overtaken it.
-    pub(crate) fn update_counts(&self, update: CountUpdate, names: &[Bytes], pool: &MemoryPool) {
+    pub fn update_counts(&self, update: CountUpdate, names: &[Bytes], pool: &MemoryPool) {
         let mut remote = self.remote.write();
         let peer = remote.peers.entry(update.from).or_insert_with(|| PeerCounts {
             sequence: (0, 0),

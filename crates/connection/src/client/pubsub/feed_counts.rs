@@ -11,7 +11,7 @@ use super::counts::{ENTRY_BYTES, NAME_BYTES};
 use crate::client::Client;
 use bytes::Bytes;
 use kvorum_cluster::ServerId;
-use kvorum_node::Reservation;
+use kvorum_memory::Reservation;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,14 +25,14 @@ const FEED_BYTES: u64 = 256;
 
 /// One connection of a feed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) struct FeedKey {
-    pub(crate) id: u64,
-    pub(crate) epoch: u64,
+pub struct FeedKey {
+    pub id: u64,
+    pub epoch: u64,
 }
 
 /// A change of a feed. A name accompanies it, which is empty except for `Count`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum FeedChange {
+pub enum FeedChange {
     /// All counts follow.
     Begin,
     Count(Kind, u32),

@@ -1,4 +1,4 @@
-//! Hosts the [feeds](super::feed_counts) of proxies: their counts, their messages, and the replay after a move.
+//! Hosts the [feeds](crate::client::pubsub::feed_counts) of proxies: their counts, their messages, and the replay after a move.
 //!
 //! Contract: a feed gets each message once, however many of its names match, as a frame of four strings: `message`
 //! or `smessage`, the channel, the text and the ID. The text is null if no subscriber could take it. The frame `gap` says that messages are missing.
@@ -12,7 +12,7 @@ use crate::client::{Client, Flag};
 use bytes::Bytes;
 use kvorum_config::Settings;
 use kvorum_keyspace::Sink;
-use kvorum_node::Publication;
+use kvorum_replica::Publication;
 use kvorum_resp::client::Reply;
 use kvorum_resp::{Protocol, RespSink};
 use parking_lot::Mutex;
@@ -22,13 +22,13 @@ use std::sync::atomic::Ordering;
 
 /// The feed that a connection carries. Every turn of a connection asks for it.
 #[derive(Debug, Default)]
-pub(crate) struct FeedSlot {
+pub struct FeedSlot {
     is_set: Flag,
     key: Mutex<Option<FeedKey>>,
 }
 
 impl FeedSlot {
-    pub(crate) fn get(&self) -> Option<FeedKey> {
+    pub fn get(&self) -> Option<FeedKey> {
         self.is_set.is_on().then(|| *self.key.lock())?
     }
 
@@ -121,7 +121,7 @@ impl Channels {
 
     /// Empties the outbox of a feed, and returns its frames and the IDs that sources have reached since `version`.
     /// No message with such an ID follows these frames.
-    pub(crate) fn flush_feed(&self, client: &Client, version: &mut u64) -> (Vec<u8>, Vec<u8>) {
+    pub fn flush_feed(&self, client: &Client, version: &mut u64) -> (Vec<u8>, Vec<u8>) {
         let journal = self.journal.lock();
         // Before the start, and after an overflow, the feed does not get all of its messages.
         let is_complete = !client.is_killed() && self.feeds.read().is_started(client);
@@ -156,7 +156,7 @@ impl Channels {
         for client in receivers(&feeds, channel, *sharded).into_iter().filter(|client| !client.is_killed()) {
             client.send(frame.bytes(), feed_limit(settings));
         }
-        Some(Bytes::copy_from_slice(frame.bytes()))
+        Some(Bytes::from(frame.take_counted().0))
     }
 }
 

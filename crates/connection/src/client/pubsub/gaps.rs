@@ -12,7 +12,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why messages are missing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Gap {
+pub enum Gap {
     #[error("another server could not resend them")]
     NotResent,
     #[error("a publisher's sequence has skipped them")]
@@ -26,18 +26,18 @@ pub(crate) enum Gap {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Gaps {
+pub struct Gaps {
     count: AtomicU64,
     logged: Mutex<Option<Instant>>,
 }
 
 impl Gaps {
-    pub(crate) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
 
     /// Records a gap. With `disconnects`, it ends the connections of these subscribers.
-    pub(crate) fn record<'a>(
+    pub fn record<'a>(
         &self,
         cause: Gap,
         disconnects: bool,

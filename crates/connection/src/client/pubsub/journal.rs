@@ -6,12 +6,13 @@
 
 use super::order::{self, Cursor};
 use bytes::Bytes;
-use kvorum_node::{MemoryPool, MemoryUse, MessageId, Reservation};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
+use kvorum_replica::MessageId;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// The interval of [`Journal::tick`], and of all other periodic work on messages.
-pub(crate) const TICK: Duration = Duration::from_millis(250);
+pub const TICK: Duration = Duration::from_millis(250);
 
 /// Messages are retained for 15 s, and a source is active for 60 s.
 const RETAINED_TICKS: u64 = 60;
@@ -24,7 +25,7 @@ pub(crate) const BUFFER_BYTES: u64 = 32 << 20;
 const ENTRY_BYTES: u64 = 96;
 
 /// The limit of one buffer of messages, which shrinks with the memory for clients.
-pub(crate) fn buffer_limit(pool: &MemoryPool) -> u64 {
+pub fn buffer_limit(pool: &MemoryPool) -> u64 {
     BUFFER_BYTES.min(pool.limit(MemoryUse::Clients) / 8)
 }
 
@@ -194,7 +195,7 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_node::PoolLimits;
+    use kvorum_memory::PoolLimits;
 
     fn id(publisher: u64, sequence: u64) -> MessageId {
         MessageId { publisher, sequence, is_ordered: true }

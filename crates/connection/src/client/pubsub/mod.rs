@@ -4,13 +4,13 @@
 //! messages of a client wait in its [outbox](crate::client::monitor::Outbox), and a client that does not keep up is disconnected, as `client-output-buffer-limit`
 //! says. The node passes messages on to the other servers.
 
-pub(crate) mod announcements;
-pub(crate) mod counts;
-pub(crate) mod feed_counts;
+pub mod announcements;
+pub mod counts;
+pub mod feed_counts;
 pub(crate) mod feeds;
-pub(crate) mod gaps;
-pub(crate) mod journal;
-pub(crate) mod order;
+pub mod gaps;
+pub mod journal;
+pub mod order;
 #[cfg(test)]
 mod tests;
 
@@ -24,7 +24,8 @@ use crate::client::{Client, Flag};
 use bytes::Bytes;
 use kvorum_config::Settings;
 use kvorum_keyspace::{Error, Outcome, Sink, glob};
-use kvorum_node::{MemoryPool, MemoryUse, MessageId, Publication};
+use kvorum_memory::{MemoryPool, MemoryUse};
+use kvorum_replica::{MessageId, Publication};
 use kvorum_resp::{Protocol, RespSink};
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
@@ -34,7 +35,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The kinds of subscriptions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// SUBSCRIBE
     Channel,
     /// PSUBSCRIBE
@@ -44,10 +45,10 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Sharded];
+    pub const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Sharded];
 
     /// The commands that begin and end such a subscription.
-    pub(crate) fn commands(self) -> [&'static str; 2] {
+    pub fn commands(self) -> [&'static str; 2] {
         match self {
             Kind::Channel => ["SUBSCRIBE", "UNSUBSCRIBE"],
             Kind::Pattern => ["PSUBSCRIBE", "PUNSUBSCRIBE"],
@@ -58,15 +59,15 @@ impl Kind {
 
 /// The channels of a server.
 #[derive(Debug)]
-pub(crate) struct Channels {
+pub struct Channels {
     /// Locked first, and during a whole delivery, so that no message passes another.
     journal: Mutex<Journal>,
     feeds: RwLock<FeedCounts>,
     tables: RwLock<[BTreeMap<Bytes, Subscribers>; 3]>,
     remote: RwLock<RemoteCounts>,
     node_ports: RwLock<Arc<[u16]>>,
-    pub(crate) announcements: Announcements,
-    pub(crate) gaps: Gaps,
+    pub announcements: Announcements,
+    pub gaps: Gaps,
     /// Whether the subscribers of data ports are announced, as they are in standalone mode.
     shares_data_ports: AtomicBool,
     /// Whether another server has announced monitors. Every command checks it.
@@ -108,7 +109,7 @@ pub(crate) fn subscription_bytes(name: &[u8]) -> usize {
 }
 
 /// Checks that a client may have these subscriptions, too.
-pub(crate) fn check_room<'a>(client: &Client, names: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
+pub fn check_room<'a>(client: &Client, names: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
     let more: usize = names.into_iter().map(subscription_bytes).sum();
     if client.subscription_bytes.load(Ordering::Relaxed) + more > NAMES_BYTES {
         return Err(Error::new("ERR the subscriptions of a connection are limited to 256 MiB"));
@@ -117,7 +118,7 @@ pub(crate) fn check_room<'a>(client: &Client, names: impl IntoIterator<Item = &'
 }
 
 /// Bytes of messages that may wait for one subscriber.
-pub(crate) fn outbox_limit(settings: &Settings) -> usize {
+pub fn outbox_limit(settings: &Settings) -> usize {
     match settings.client_output_buffer_limit.pubsub().hard_bytes {
         0 => usize::MAX,
         bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
@@ -129,7 +130,7 @@ fn place(client: &Arc<Client>) -> usize {
 }
 
 impl Channels {
-    pub(crate) fn new(pool: &MemoryPool) -> Channels {
+    pub fn new(pool: &MemoryPool) -> Channels {
         Channels {
             journal: Mutex::new(Journal::new(pool)),
             feeds: RwLock::new(FeedCounts::new(pool.reservation(MemoryUse::Clients), counts_limit(pool))),
@@ -144,7 +145,7 @@ impl Channels {
     }
 
     /// Expires retained messages and absent feeds, and follows the memory limit. Called once per [`journal::TICK`].
-    pub(crate) fn tick(&self, pool: &MemoryPool) {
+    pub fn tick(&self, pool: &MemoryPool) {
         // Held to the end, so that the ages of feeds agree with those of messages.
         let mut journal = self.journal.lock();
         journal.tick(buffer_limit(pool));
@@ -155,7 +156,7 @@ impl Channels {
     }
 
     /// Subscribes a client.
-    pub(crate) fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
+    pub fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         if client.subscribed(kind, |names| names.insert(name.to_vec())) {
             client.subscription_bytes.fetch_add(subscription_bytes(name), Ordering::Relaxed);
             let mut tables = self.tables.write();
@@ -169,7 +170,7 @@ impl Channels {
     }
 
     /// Ends a subscription, if there is one.
-    pub(crate) fn unsubscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
+    pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         if client.subscribed(kind, |names| names.remove(name)) {
             client.subscription_bytes.fetch_sub(subscription_bytes(name), Ordering::Relaxed);
             let mut tables = self.tables.write();
@@ -196,7 +197,7 @@ impl Channels {
     }
 
     /// Ends all subscriptions of a client.
-    pub(crate) fn leave(&self, client: &Arc<Client>) {
+    pub fn leave(&self, client: &Arc<Client>) {
         if let Some(key) = client.feed.get() {
             self.close_feed(key, client);
         }
@@ -209,7 +210,7 @@ impl Channels {
     }
 
     /// Sends a message of another server to the subscribers here.
-    pub(crate) fn publish(&self, publication: &Publication, settings: &Settings) {
+    pub fn publish(&self, publication: &Publication, settings: &Settings) {
         self.accept(&mut self.journal.lock(), publication, settings, None);
     }
 
@@ -233,12 +234,12 @@ impl Channels {
     }
 
     /// Sends a notification to the subscribers of the endpoint, which has this port number.
-    pub(crate) fn notify_endpoint(&self, publication: &Publication, settings: &Settings, port: u16) {
+    pub fn notify_endpoint(&self, publication: &Publication, settings: &Settings, port: u16) {
         self.accept(&mut self.journal.lock(), publication, settings, Some(port));
     }
 
     /// Records that no notification of a shard up to this ID is still to come.
-    pub(crate) fn advance(&self, id: MessageId) {
+    pub fn advance(&self, id: MessageId) {
         self.journal.lock().record(id);
     }
 
@@ -267,7 +268,7 @@ impl Channels {
     }
 
     /// Sends a message to the subscribers that are connected here. With `port`, only to those of that port.
-    pub(crate) fn deliver(&self, publication: &Publication, settings: &Settings, port: Option<u16>) {
+    pub fn deliver(&self, publication: &Publication, settings: &Settings, port: Option<u16>) {
         let tables = self.tables.read();
         for (pattern, subscribers) in matching(&tables, &publication.channel, publication.sharded) {
             let clients =
@@ -277,7 +278,7 @@ impl Channels {
     }
 
     /// Records that messages of unknown publishers will not arrive.
-    pub(crate) fn record_gap(&self, cause: Gap, settings: &Settings) {
+    pub fn record_gap(&self, cause: Gap, settings: &Settings) {
         let mut journal = self.journal.lock();
         journal.interrupt();
         self.report_gap(cause, settings);
@@ -297,13 +298,13 @@ impl Channels {
     }
 
     /// Number of names with subscribers on this server.
-    pub(crate) fn count(&self, kind: Kind) -> usize {
+    pub fn count(&self, kind: Kind) -> usize {
         self.tables.read()[kind as usize].len()
     }
 }
 
 /// The entries that a message to this channel reaches, each with its pattern if it has one.
-pub(crate) fn matching<'a, T>(
+pub fn matching<'a, T>(
     tables: &'a [BTreeMap<Bytes, T>; 3],
     channel: &'a [u8],
     sharded: bool,
@@ -316,7 +317,7 @@ pub(crate) fn matching<'a, T>(
 }
 
 /// Puts a message into the outboxes of these clients. Disconnects those whose outbox is full.
-pub(crate) fn send<'a>(
+pub fn send<'a>(
     clients: impl Iterator<Item = &'a Arc<Client>>,
     pattern: Option<&Bytes>,
     publication: &Publication,

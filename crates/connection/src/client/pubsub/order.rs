@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 const CURSOR_PUBLISHERS: usize = 8192;
 
 /// How far a server or a feed has come with each publisher.
-pub(crate) type Cursor = Sequences<CURSOR_PUBLISHERS>;
+pub type Cursor = Sequences<CURSOR_PUBLISHERS>;
 
 /// The element that a server appends to a message for a proxy.
 pub(super) fn encode(publisher: u64, sequence: u64) -> [u8; 16] {
@@ -21,7 +21,7 @@ fn decode(encoded: &[u8]) -> Option<(u64, u64)> {
 
 /// The highest sequence number of each of the last `N` to `2 * N` publishers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sequences<const N: usize> {
+pub struct Sequences<const N: usize> {
     recent: BTreeMap<u64, u64>,
     older: BTreeMap<u64, u64>,
 }
@@ -36,20 +36,20 @@ impl<const N: usize> Sequences<N> {
     }
 
     /// Records a message by its encoded ID, and returns whether it is new.
-    pub(crate) fn admit(&mut self, encoded: &[u8]) -> bool {
+    pub fn admit(&mut self, encoded: &[u8]) -> bool {
         let is_new = decode(encoded).is_none_or(|(publisher, sequence)| !self.covers(publisher, sequence));
         self.advance(encoded);
         is_new
     }
 
     /// Records consecutive encoded IDs.
-    pub(crate) fn advance(&mut self, encoded: &[u8]) {
+    pub fn advance(&mut self, encoded: &[u8]) {
         for (publisher, sequence) in encoded.chunks(16).filter_map(decode) {
             self.record(publisher, sequence);
         }
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let all = self.older.iter().chain(&self.recent);
         all.flat_map(|(publisher, sequence)| encode(*publisher, *sequence)).collect()
     }

@@ -7,7 +7,7 @@ use super::*;
 use crate::client::Clients;
 use futures::FutureExt;
 use kvorum_cluster::ServerId;
-use kvorum_node::{MemoryPool, MemoryUse, PoolLimits};
+use kvorum_memory::{MemoryPool, MemoryUse, PoolLimits};
 
 const ONE: ServerId = ServerId(1);
 const TWO: ServerId = ServerId(2);

@@ -25,7 +25,7 @@ const FEED_BIT: u32 = 1 << 31;
 
 /// The pending invalidations of one link.
 #[derive(Debug)]
-pub(crate) struct TrackingFeed {
+pub struct TrackingFeed {
     id: u32,
     has_pending: AtomicBool,
     pending: Mutex<Vec<u8>>,
@@ -46,7 +46,7 @@ pub(super) struct Interest {
 type LockedFeed<'a> = (&'a Interest, Option<MutexGuard<'a, Vec<u8>>>);
 
 impl TrackingFeed {
-    pub(crate) fn new() -> Arc<TrackingFeed> {
+    pub fn new() -> Arc<TrackingFeed> {
         static NEXT_ID: AtomicU32 = AtomicU32::new(0);
         Arc::new(TrackingFeed {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed) | FEED_BIT,
@@ -57,12 +57,12 @@ impl TrackingFeed {
     }
 
     /// The author of the changes that a client makes over this link. No other link can claim it.
-    pub(crate) fn author(&self, client: u64) -> u64 {
+    pub fn author(&self, client: u64) -> u64 {
         u64::from(self.id) << 32 | u64::from(tag(client))
     }
 
     /// Takes the payload of the next push. It must precede any response that is ready now.
-    pub(crate) fn take(&self) -> Option<Vec<u8>> {
+    pub fn take(&self) -> Option<Vec<u8>> {
         if !self.has_pending.load(Ordering::Acquire) {
             return None;
         }
@@ -72,14 +72,14 @@ impl TrackingFeed {
     }
 
     /// Waits until there is something to take.
-    pub(crate) async fn ready(&self) {
+    pub async fn ready(&self) {
         while !self.has_pending.load(Ordering::Acquire) {
             self.wakeup.notified().await;
         }
     }
 
     /// Makes the endpoint invalidate all keys.
-    pub(crate) fn report_loss(&self) {
+    pub fn report_loss(&self) {
         self.push(Kind::Flushed, 0, b"");
     }
 
@@ -135,7 +135,7 @@ impl Interest {
 
 impl Tracking {
     /// Sets the prefixes that a feed reports, from the subscription of its link.
-    pub(crate) fn subscribe_feed(&self, feed: &Arc<TrackingFeed>, request: &[u8]) -> Result<(), Error> {
+    pub fn subscribe_feed(&self, feed: &Arc<TrackingFeed>, request: &[u8]) -> Result<(), Error> {
         let prefixes = Prefixes::decode(request)?;
         let mut table = self.table.lock();
         table.interest(feed).prefixes = prefixes;
@@ -156,7 +156,7 @@ impl Tracking {
         self.record_listeners(&mut table);
     }
 
-    pub(crate) fn remove_feed(&self, feed: &TrackingFeed) {
+    pub fn remove_feed(&self, feed: &TrackingFeed) {
         let mut table = self.table.lock();
         if table.feeds.remove(&feed.id).is_some() {
             self.record_listeners(&mut table);

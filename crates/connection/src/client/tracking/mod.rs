@@ -15,21 +15,22 @@
 
 mod feed;
 mod names;
-mod redirect;
+pub mod redirect;
 mod source;
 #[cfg(test)]
 mod tests;
 mod wire;
 
-pub(crate) use feed::TrackingFeed;
-pub(crate) use redirect::{Receiver, deliver_redirected};
+pub use feed::TrackingFeed;
+pub(crate) use redirect::Receiver;
+pub(crate) use redirect::deliver_redirected;
 
 use self::redirect::Place;
 use self::source::{Source, SourceId};
 use crate::client::{Client, Flag};
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Command, Effect, Error, Flags, Sink, Slot, slot_of};
-use kvorum_node::{MemoryPool, MemoryUse, Reservation};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use kvorum_resp::{Protocol, RespSink};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,9 +39,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// What a client wants to be told.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wishes {
+pub struct Wishes {
     /// All keys with one of these prefixes, whether it has read them or not.
-    pub(crate) broadcast: bool,
+    pub broadcast: bool,
     /// Sorted once tracking has started. Only the empty prefix can overlap with others.
     pub(crate) prefixes: Arc<[Vec<u8>]>,
     /// Only keys that it reads right after CLIENT CACHING YES.
@@ -68,7 +69,7 @@ impl Wishes {
 
 /// The state of a client that is being told of changes.
 #[derive(Debug, Default)]
-pub(crate) struct Tracked {
+pub struct Tracked {
     /// `None`: it wants to be told nothing.
     wishes: Mutex<Option<Wishes>>,
     /// Whether there are wishes.
@@ -84,12 +85,12 @@ pub(crate) struct Tracked {
 }
 
 impl Tracked {
-    pub(crate) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         self.is_on.is_on()
     }
 
     /// What the client wants to be told; `None` for nothing.
-    pub(crate) fn wishes(&self) -> Option<Wishes> {
+    pub fn wishes(&self) -> Option<Wishes> {
         self.wishes.lock().clone()
     }
 
@@ -107,11 +108,11 @@ impl Tracked {
 
 /// Counts the entries that changed keys while a client of the port used tracking.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(crate) struct ChangeCount(u64);
+pub struct ChangeCount(u64);
 
 impl ChangeCount {
     /// For a script that reads other shards: any key may have changed.
-    pub(crate) const UNKNOWN: ChangeCount = ChangeCount(u64::MAX);
+    pub const UNKNOWN: ChangeCount = ChangeCount(u64::MAX);
 }
 
 /// Who caused an invalidation.
@@ -130,7 +131,7 @@ impl Cause {
 
 /// The clients of a port that are told of changes.
 #[derive(Debug, Default)]
-pub(crate) struct Tracking {
+pub struct Tracking {
     /// The number of clients and feeds.
     count: AtomicUsize,
     /// The current [`ChangeCount`]. It grows under the lock of the table.
@@ -183,7 +184,7 @@ pub(crate) fn invalidate_all(client: &Arc<Client>) {
 }
 
 /// Checks that a client may have these prefixes.
-pub(crate) fn check_prefixes<'a>(prefixes: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Error> {
+pub fn check_prefixes<'a>(prefixes: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Error> {
     let (count, bytes) = prefixes.fold((0, 0), |(count, bytes), prefix| (count + 1, bytes + prefix.len()));
     if count > PREFIXES || bytes > PREFIX_BYTES {
         return Err(Error::new(
@@ -195,13 +196,13 @@ pub(crate) fn check_prefixes<'a>(prefixes: impl Iterator<Item = &'a Vec<u8>>) ->
 
 impl Tracking {
     /// A table that takes its memory from a pool.
-    pub(crate) fn new(pool: &MemoryPool) -> Tracking {
+    pub fn new(pool: &MemoryPool) -> Tracking {
         let table = Table { memory: Some(pool.reservation(MemoryUse::Tracking)), ..Table::default() };
         Tracking { table: Arc::new(Mutex::new(table)), ..Tracking::default() }
     }
 
     /// Returns unused memory to the pool, and invalidates keys while tracking exceeds a limit. Must be called regularly.
-    pub(crate) fn shrink(&self, max_keys: usize) {
+    pub fn shrink(&self, max_keys: usize) {
         let mut table = self.table.lock();
         table.feed_bytes = table.feeds.values().map(feed::Interest::memory_bytes).sum();
         for _ in 0..SHRINK_KEYS {
@@ -218,7 +219,7 @@ impl Tracking {
     }
 
     /// Whether no client or link wants to be told anything.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
@@ -232,7 +233,7 @@ impl Tracking {
     }
 
     /// The numbers of remembered keys, of their readers, and of prefixes.
-    pub(crate) fn sizes(&self) -> [usize; 3] {
+    pub fn sizes(&self) -> [usize; 3] {
         let table = self.table.lock();
         let wishes = table.broadcast.iter().filter_map(|id| table.clients.get(id)?.tracked.wishes());
         let prefixes: BTreeSet<Vec<u8>> = wishes.flat_map(|wishes| wishes.prefixes.to_vec()).collect();
@@ -240,7 +241,7 @@ impl Tracking {
     }
 
     /// Begins or changes what a client is told.
-    pub(crate) fn start(&self, client: &Arc<Client>, wishes: Wishes) -> Result<(), Error> {
+    pub fn start(&self, client: &Arc<Client>, wishes: Wishes) -> Result<(), Error> {
         let mut table = self.table.lock();
         let mut own = client.tracked.wishes.lock();
         let wants_all_keys = wishes.broadcast && wishes.prefixes.is_empty();
@@ -261,7 +262,7 @@ impl Tracking {
     }
 
     /// The client is told nothing from now on.
-    pub(crate) fn stop(&self, client: &Client) {
+    pub fn stop(&self, client: &Client) {
         if client.tracked.wishes.lock().take().is_none() {
             return;
         }
@@ -275,7 +276,7 @@ impl Tracking {
     }
 
     /// A client is about to run a command on data. `after_caching` says that CLIENT CACHING applies to it.
-    pub(crate) fn runs(
+    pub fn runs(
         &self,
         client: &Client,
         command: &Command,
@@ -301,7 +302,7 @@ impl Tracking {
     }
 
     /// The changes so far. A script that is dispatched now sees all of them.
-    pub(crate) fn changes(&self) -> ChangeCount {
+    pub fn changes(&self) -> ChangeCount {
         ChangeCount(self.changes.load(Ordering::Acquire))
     }
 
@@ -357,7 +358,7 @@ impl Tracking {
     }
 
     /// Tells the clients of changes that are visible now.
-    pub(crate) fn changed(&self, effects: &[Effect]) {
+    pub fn changed(&self, effects: &[Effect]) {
         if self.is_empty() {
             return;
         }
@@ -371,7 +372,7 @@ impl Tracking {
     }
 
     /// Tells all clients to forget everything.
-    pub(crate) fn lost(&self) {
+    pub fn lost(&self) {
         if !self.is_empty() {
             let mut table = self.table.lock();
             table.forget(None, SourceId::REPLICA);
@@ -631,7 +632,7 @@ fn joined(before: &Wishes, wishes: Wishes) -> Result<Wishes, Error> {
 }
 
 /// Two prefixes of which one begins with the other.
-pub(crate) fn overlap<'a>(some: &'a [Vec<u8>], others: &'a [Vec<u8>]) -> Option<(&'a [u8], &'a [u8])> {
+pub fn overlap<'a>(some: &'a [Vec<u8>], others: &'a [Vec<u8>]) -> Option<(&'a [u8], &'a [u8])> {
     // Any overlap shows between neighbours in sorted order. Only an error needs the first pair in the given order.
     let mut sorted: Vec<&Vec<u8>> = some.iter().chain(others).collect();
     sorted.sort_unstable();
@@ -644,7 +645,7 @@ pub(crate) fn overlap<'a>(some: &'a [Vec<u8>], others: &'a [Vec<u8>]) -> Option<
 }
 
 /// The error for two such prefixes.
-pub(crate) fn overlapping(new: &[u8], what: &str, old: &[u8]) -> Error {
+pub fn overlapping(new: &[u8], what: &str, old: &[u8]) -> Error {
     let (new, old) = (String::from_utf8_lossy(new), String::from_utf8_lossy(old));
     Error::one_line(format!(
         "ERR Prefix '{new}' overlaps with {what} '{old}'. Prefixes for a single client must not overlap."
@@ -652,6 +653,6 @@ pub(crate) fn overlapping(new: &[u8], what: &str, old: &[u8]) -> Error {
 }
 
 /// The number of the connection that gets the messages: 0 for the client's own, -1 when there are none.
-pub(crate) fn redirect(wishes: Option<&Wishes>) -> i64 {
+pub fn redirect(wishes: Option<&Wishes>) -> i64 {
     wishes.map_or(-1, |wishes| wishes.redirect.as_ref().map_or(0, |receiver| receiver.id.cast_signed()))
 }

@@ -21,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection that gets the messages of another one.
 #[derive(Clone, Debug)]
 pub(crate) struct Receiver {
-    pub(crate) id: u64,
+    pub id: u64,
     pub(super) place: Place,
 }
 

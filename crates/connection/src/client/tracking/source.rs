@@ -52,7 +52,7 @@ impl Tracking {
     ///
     /// Reads need not wait, because they follow the subscription on each link. For a client in BCAST mode, the
     /// returned future resolves once the leaders know its prefixes.
-    pub(crate) fn follow(&self, client: &Arc<Client>, router: &Router) -> Option<BoxFuture<'static, ()>> {
+    pub fn follow(&self, client: &Arc<Client>, router: &Router) -> Option<BoxFuture<'static, ()>> {
         let is_broadcast = client.tracked.wishes.lock().as_ref()?.broadcast;
         let id = SourceId(router.id());
         let mut table = self.table.lock();

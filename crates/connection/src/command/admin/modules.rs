@@ -21,7 +21,7 @@ pub(in crate::command) fn write_list(out: &mut dyn Sink) {
 }
 
 /// The `modules` section of INFO.
-pub(in crate::command) fn info_section() -> String {
+pub fn info_section() -> String {
     let mut section = "# Modules\r\n".to_owned();
     for Module { name, version, .. } in MODULES {
         section +=

@@ -112,7 +112,7 @@ fn selects_other_database(session: &Session, args: &[Vec<u8>]) -> bool {
 }
 
 fn hello(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    let mode = match session.role.hello_mode(context) {
+    let mode = match session.reach.hello_mode(context) {
         Mode::Cluster => "cluster",
         Mode::Standalone => "standalone",
     };
@@ -183,14 +183,14 @@ fn asking(Call { out, .. }: Call<'_>) -> Answer {
 
 /// The options of HELLO. The last one of each kind counts.
 #[derive(Default)]
-pub(in crate::command) struct HelloOptions<'a> {
+pub struct HelloOptions<'a> {
     /// The user and the password.
-    pub(in crate::command) login: Option<(&'a [u8], &'a [u8])>,
+    pub login: Option<(&'a [u8], &'a [u8])>,
     name: Option<&'a [u8]>,
 }
 
 impl<'a> HelloOptions<'a> {
-    pub(in crate::command) fn parse(args: Args<'a>) -> Result<HelloOptions<'a>, Error> {
+    pub fn parse(args: Args<'a>) -> Result<HelloOptions<'a>, Error> {
         let mut options = HelloOptions::default();
         let mut words = args.get(2..).unwrap_or_default();
         loop {

@@ -63,7 +63,7 @@ pub(in crate::command) fn start(
     }
     let client = Arc::clone(client);
     confirm(async move {
-        let port = &endpoint.port;
+        let port = endpoint.port();
         if !presence::client_exists(Arc::clone(&port.server), id).await {
             if is_new {
                 port.tracking.stop(&client);

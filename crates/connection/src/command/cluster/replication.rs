@@ -42,7 +42,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
 ];
 
 /// The host of a replaced cluster's master. Clients must not follow it, because only their own settings name the other site.
-pub(in crate::command) const UNKNOWN_MASTER: &str = "?";
+pub const UNKNOWN_MASTER: &str = "?";
 
 /// ROLE: the role of the replica, and the addresses of the others.
 fn role(Call { session, context, out, .. }: Call<'_>) -> Answer {
@@ -96,7 +96,7 @@ fn role(Call { session, context, out, .. }: Call<'_>) -> Answer {
 }
 
 /// The replicas of a shard that follow its master and are up, with their addresses.
-pub(in crate::command) fn others<'a>(
+pub fn others<'a>(
     view: &'a View,
     shard: &'a Shard,
     master: ReplicaId,
@@ -112,7 +112,7 @@ pub(in crate::command) fn others<'a>(
 }
 
 fn wait(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    let links = session.role.links_for_wait(context, &session.client);
+    let links = session.reach.links_for_wait(context, &session.client);
     if links.is_none() && !context.is_master() {
         return Err(Error::new(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured \
@@ -147,7 +147,7 @@ fn waitaof(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let replicas = integer(args[2]).ok().and_then(|replicas| usize::try_from(replicas).ok());
     let replicas = replicas.ok_or(Error::new("ERR value is out of range, must be positive"))?;
     let timeout = parse_timeout(args[3])?;
-    let links = session.role.links_for_wait(context, &session.client);
+    let links = session.reach.links_for_wait(context, &session.client);
     if let Some(router) = links {
         return wait_at_leaders(session, &router, Wait::OnDisk { local, replicas }, timeout);
     }

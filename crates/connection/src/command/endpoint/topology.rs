@@ -42,7 +42,7 @@ fn require(call: &Call<'_>, needed: EndpointTopology) -> Outcome {
     }
 }
 
-pub(in crate::command) fn require_slots(call: &Call<'_>) -> Outcome {
+pub fn require_slots(call: &Call<'_>) -> Outcome {
     require(call, EndpointTopology::Slots)
 }
 

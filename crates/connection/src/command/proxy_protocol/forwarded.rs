@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A forwarded command that has started.
-pub(super) struct ForwardedCall {
+pub struct ForwardedCall {
     port: Arc<Port>,
     client: Arc<Client>,
     command: &'static Command,
@@ -38,7 +38,7 @@ impl ForwardedCall {
         let may_be_slow =
             port.settings.slow_after().is_some_and(|after| took.is_none_or(|took| took >= after));
         let slow = may_be_slow.then(|| SlowCommand::new(command, args, Duration::ZERO));
-        let port = Arc::clone(&port.server.all_ports.endpoint()?.port);
+        let port = Arc::clone(port.server.all_ports.endpoint()?.port());
         Some(ForwardedCall { port, client: Arc::clone(client), command, started, took, slow })
     }
 

@@ -46,7 +46,7 @@ fn link(Call { session, context, args, .. }: Call<'_>) -> Answer {
             "NOPROTO unsupported link version; this server supports {LINK_VERSION}"
         )));
     }
-    if context.shard().is_none() {
+    if !context.replica.is_some_and(|replica| replica.has_data()) {
         return Err(Error::new("ERR KVORUM LINK needs a data port with a replica"));
     }
     let client = &session.client;

@@ -1,6 +1,5 @@
 //! Reports a client to the operator. A proxy also tells a server, because `cluster status` asks only servers.
 
-use super::Role;
 use crate::command::session::Session;
 use crate::port::Port;
 use crate::stats::notices::Notice;
@@ -8,7 +7,7 @@ use crate::stats::notices::Notice;
 impl Session {
     /// Records a notice about this session's client.
     #[cold]
-    pub(crate) fn report(&self, notice: Notice, port: &Port) {
+    pub fn report(&self, notice: Notice, port: &Port) {
         self.report_with(notice, b"", port);
     }
 
@@ -21,9 +20,9 @@ impl Session {
         client.with_profile(|profile| description.extend(b" lib-name=".iter().chain(&profile.lib_name)));
         description.extend_from_slice(detail);
         if port.server.notices.record(notice, &description)
-            && let Role::Proxy(proxy) = &self.role
+            && let Some(relay) = self.role.relay()
         {
-            proxy.upstream.report(client, notice, &description);
+            relay.report(notice, &description);
         }
     }
 }

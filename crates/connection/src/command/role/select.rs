@@ -1,7 +1,6 @@
 //! The databases that a client may select. A client that has ignored a rejected SELECT must not use the database
 //! that it is still in.
 
-use super::Role;
 use crate::adaptations::ONE_DATABASE;
 use crate::command::session::{Multi, Session};
 use crate::command::{lists_settings, selects_database};
@@ -23,8 +22,8 @@ const NOT_ENABLED: Error = Error::new(
 
 impl Session {
     /// The number of databases that the client sees. Cluster clients would route a pinned database by key.
-    pub(crate) fn databases(&self, context: PortContext<'_>) -> u16 {
-        let routes_by_key = context.mode() == Mode::Cluster && self.role.is_seed_node();
+    pub fn databases(&self, context: PortContext<'_>) -> u16 {
+        let routes_by_key = context.mode() == Mode::Cluster && self.reach.is_seed_node();
         match routes_by_key {
             true => 1,
             false if self.sees_pinned_databases => context.all_databases(),
@@ -33,7 +32,7 @@ impl Session {
     }
 
     /// Whether [`ONE_DATABASE`] applies to a request.
-    pub(super) fn sees_one_database(
+    pub(crate) fn sees_one_database(
         &self,
         command: &Command,
         args: Args<'_>,
@@ -48,13 +47,13 @@ impl Session {
     }
 
     /// The database that SELECT with this argument chooses.
-    pub(in crate::command) fn database(&self, index: &[u8], context: PortContext<'_>) -> Result<u16, Error> {
+    pub(crate) fn database(&self, index: &[u8], context: PortContext<'_>) -> Result<u16, Error> {
         const RANGE: Error =
             Error::new("ERR value is out of range, value must between -2147483648 and 2147483647");
         let index = i32::try_from(integer(index)?).map_err(|_| RANGE)?;
         let databases = self.databases(context);
         if context.mode() == Mode::Cluster && databases == 1 && index != 0 {
-            let may_get_more = self.role.checks_slots() && !self.role.is_seed_node();
+            let may_get_more = self.reach.checks_slots() && !self.reach.is_seed_node();
             return Err(if may_get_more { NOT_ENABLED } else { NOT_IN_CLUSTER });
         }
         let db = u16::try_from(index).ok().filter(|db| *db < databases);
@@ -64,7 +63,7 @@ impl Session {
     /// Rejects a SELECT in a transaction if it would lead to a database that may be on another shard.
     pub(crate) fn check_queued_select(&self, index: &[u8], context: PortContext<'_>) -> Outcome {
         let leaves = || self.database(index, context).is_ok_and(|db| db != self.client.db());
-        if self.role.checks_slots() && leaves() {
+        if self.reach.checks_slots() && leaves() {
             return Err(other_database("SELECT of another database in a transaction"));
         }
         Ok(())
@@ -82,9 +81,9 @@ impl Session {
 
     /// The client may believe that it is in another database. A data port ignores that, as Redis does, if
     /// `endpoint-strict-select` is off, or if its clients have always seen a Redis Cluster.
-    pub(in crate::command) fn guard_database(&mut self, port: &Port) {
+    pub(crate) fn guard_database(&mut self, port: &Port) {
         let is_like_redis = || !port.settings.endpoint_strict_select.get() || was_created_as_cluster(port);
-        if matches!(self.role, Role::DataPort(_)) && is_like_redis() {
+        if self.reach.is_replica() && is_like_redis() {
             return;
         }
         self.has_rejected_select = true;
@@ -115,6 +114,11 @@ impl Session {
 }
 
 fn was_created_as_cluster(port: &Port) -> bool {
-    let view = port.server.all_ports.endpoint().and_then(|endpoint| endpoint.node()?.view());
+    let view = port
+        .server
+        .all_ports
+        .endpoint()
+        .and_then(|endpoint| endpoint.backend())
+        .map(|replica| replica.view());
     view.is_some_and(|view| view.topology.mode == Mode::Cluster && !view.topology.is_converted())
 }

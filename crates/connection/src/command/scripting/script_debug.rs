@@ -4,7 +4,11 @@
 //! mode was rejected: see `adaptations::REJECTED_DEBUG_MODE`.
 
 use crate::command::{Answer, Call, DONE, Next};
-use kvorum_keyspace::{Command, Error, Flags, Sink};
+use crate::port::OpenPort;
+use crate::port::outcome::BatchOutcome;
+use kvorum_keyspace::{Args, Command, DebugConsole, Error, Flags, Outcome, Sink};
+use std::rc::Rc;
+use std::sync::Arc;
 
 pub(in crate::command) const IN_TRANSACTION: Error =
     Error::new("ERR Scripts cannot be debugged in a transaction");
@@ -30,9 +34,9 @@ enum DebugMode {
 
 /// An EVAL or EVAL_RO that is to be debugged.
 #[derive(Debug)]
-pub(crate) struct DebugRequest {
-    pub(crate) command: &'static Command,
-    pub(crate) args: Vec<Vec<u8>>,
+pub struct DebugRequest {
+    pub command: &'static Command,
+    pub args: Vec<Vec<u8>>,
 }
 
 impl Debugging {
@@ -74,4 +78,23 @@ pub(in crate::command) fn run(Call { session, command, args, out, .. }: Call<'_>
         _ => Ok(DebugRequest { command, args: args.iter().map(|arg| arg.to_vec()).collect() }),
     }));
     Ok(Next::Close)
+}
+
+/// Where a script is debugged.
+pub struct DebugTarget {
+    pub copy: Box<dyn DataCopy>,
+    /// The data port of the replica that was copied.
+    pub port: Arc<dyn OpenPort>,
+}
+
+/// A copy of a shard's data. Its writes are discarded.
+pub trait DataCopy: Send {
+    /// Runs a command with its database and arguments. It ends early when `is_attended` returns false.
+    fn run(
+        self: Box<Self>,
+        call: (&'static Command, u16, Args<'_>),
+        console: Rc<dyn DebugConsole>,
+        is_attended: Box<dyn Fn() -> bool>,
+        out: &mut BatchOutcome,
+    ) -> Outcome;
 }

@@ -20,7 +20,7 @@ type Names = [BTreeSet<Vec<u8>>; 3];
 
 /// A session as it was before EXEC, and what depends on the outcome.
 #[derive(Debug)]
-pub(crate) struct Checkpoint {
+pub struct Checkpoint {
     db: u16,
     has_rejected_select: bool,
     protocol: Protocol,
@@ -32,7 +32,7 @@ pub(crate) struct Checkpoint {
     replies: Replies,
     /// Whether the client wanted no reply to EXEC.
     pub(crate) muted: bool,
-    pub(crate) tracking: Option<Wishes>,
+    pub tracking: Option<Wishes>,
     /// The tracking options or the protocol have changed, so the client may have missed invalidations.
     pub(crate) is_tracking_interrupted: bool,
     /// The subscriptions that a rollback ends.
@@ -79,7 +79,7 @@ impl Session {
     }
 
     /// Whether the changes of the current request may be rolled back.
-    pub(in crate::command) fn is_tentative(&self) -> bool {
+    pub fn is_tentative(&self) -> bool {
         self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.may_abort)
     }
 
@@ -136,7 +136,7 @@ impl Session {
     }
 
     /// Ends the subscriptions that a transaction has given up, and counts its commands.
-    pub(crate) fn commit(&self, checkpoint: &mut Checkpoint, port: &Port) {
+    pub fn commit(&self, checkpoint: &mut Checkpoint, port: &Port) {
         checkpoint.tally.flush(&port.stats);
         for error in &checkpoint.errors {
             count_error(&port.stats, error);

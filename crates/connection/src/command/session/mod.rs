@@ -4,8 +4,6 @@
 //! caller keeps its [`Timing`].
 
 mod checkpoint;
-#[cfg(test)]
-mod tests;
 
 use self::checkpoint::Checkpoint;
 use super::transaction::{WATCH_INSIDE, uses_data};
@@ -14,13 +12,14 @@ use crate::client::Client;
 use crate::client::auth::login;
 use crate::client::watches::Watches;
 use crate::command::role::Role;
+use crate::command::role::reach::Reach;
+use crate::command::role::relay::RunContext;
 use crate::command::scripting::script_debug::{self, Debugging};
 use crate::command::{
     self, Call, DEBUG_NOT_ALLOWED, NOT_INSIDE_MULTI, Next, ProxyStep, Timing, not_for_subscribers,
 };
 use crate::executor::ReadTracker;
 use crate::port::pause::WriteFilter;
-use crate::port::upstream::RunContext;
 use crate::port::{Port, PortContext};
 use crate::route::addressing::Addressing;
 use crate::route::{AWAITS_LEVEL, LOADING};
@@ -35,7 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub(super) const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
+pub const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
 const WRONG_PASSWORD: Error = Error::new("WRONGPASS invalid username-password pair or user is disabled.");
 const USERS_UNKNOWN: Error = Error::new("LOADING This server has not loaded the cluster's ACL users yet");
 const ANONYMOUS_ADMIN: Error =
@@ -44,48 +43,51 @@ const ANONYMOUS_ADMIN: Error =
 const MONITOR_ON_KEYSPACE: Error = Error::new("ERR Replica can't interact with the keyspace");
 
 /// The state of one client.
-pub(crate) struct Session {
-    pub(crate) role: Role,
+pub struct Session {
+    pub role: Arc<dyn Role>,
+    pub reach: Reach,
     /// The server addresses that the client sees.
-    pub(crate) addressing: Addressing,
+    pub addressing: Addressing,
     /// Whether the client gave the password, or connected while none was required.
-    pub(crate) authenticated: bool,
+    pub authenticated: bool,
     /// How long the connection has to pause before its next reply, because of failed logins.
     pub(crate) penalty: Duration,
     /// The current request is a transaction that writes. The replies to its other commands become part of its entry.
-    pub(crate) replies_are_logged: bool,
+    pub replies_are_logged: bool,
     /// Whether the current request is EXEC, and what its transaction contains.
-    pub(super) run_context: RunContext,
+    pub run_context: RunContext,
     /// Its last SELECT has failed.
-    pub(super) has_rejected_select: bool,
+    pub(crate) has_rejected_select: bool,
     /// It has sent KVORUM DATABASES.
-    pub(super) sees_pinned_databases: bool,
+    pub(crate) sees_pinned_databases: bool,
     /// The shards that it has written over links, in ascending order.
     pub(crate) written_shards: Vec<ShardId>,
-    pub(crate) replies: Replies,
+    pub replies: Replies,
     /// Whether the client has to be disconnected, because too many others have the name that it chose.
     refused: bool,
     /// Whether the client wants no reply to the current request.
     pub(crate) muted: bool,
     pub(crate) caching: Caching,
     /// The commands since MULTI.
-    pub(crate) multi: Option<Multi>,
+    pub multi: Option<Multi>,
     /// Set from EXEC to its outcome, if the transaction changes the session.
     pub(crate) checkpoint: Option<Box<Checkpoint>>,
     /// The keys that the next EXEC depends on.
     pub(crate) watches: Watches,
-    pub(crate) export: crate::command::Export,
-    pub(super) export_cut: Option<super::admin::export_cut::ExportCut>,
+    pub export: crate::command::Export,
+    pub export_cut: Option<super::admin::sync::ExportCut>,
+    /// SYNC has run, and these follow its last reply.
+    pub export_pieces: Option<super::admin::sync::Pieces>,
     pub(crate) debugging: Debugging,
     /// Takes over the socket after [`Next::Close`].
-    pub(crate) transfer: Option<Transfer>,
-    pub(super) proxy: super::proxy_protocol::for_proxy::ProxyConnection,
-    pub(crate) client: Arc<Client>,
+    pub transfer: Option<Transfer>,
+    pub proxy: super::proxy_protocol::for_proxy::ProxyConnection,
+    pub client: Arc<Client>,
 }
 
 /// What serves a connection after it has left its data port.
 #[derive(Debug)]
-pub(crate) enum Transfer {
+pub enum Transfer {
     /// The endpoint of this server.
     Endpoint,
     /// The handler of links.
@@ -94,12 +96,12 @@ pub(crate) enum Transfer {
 
 /// The commands that wait for EXEC.
 #[derive(Debug, Default)]
-pub(crate) struct Multi {
-    pub(crate) commands: Vec<(&'static Command, Vec<Vec<u8>>)>,
+pub struct Multi {
+    pub commands: Vec<(&'static Command, Vec<Vec<u8>>)>,
     /// Their memory.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// One of them was refused, so that EXEC runs none.
-    pub(crate) failed: bool,
+    pub failed: bool,
     /// The client's spellings of MULTI, EXEC and PUBLISH, unless they are in capitals.
     pub(super) spellings: Vec<Vec<u8>>,
 }
@@ -119,7 +121,7 @@ impl Multi {
 
 /// CLIENT REPLY.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Replies {
+pub enum Replies {
     On,
     Off,
     /// Off for the next request only.
@@ -129,7 +131,7 @@ pub(crate) enum Replies {
 /// How long CLIENT CACHING applies. As in Redis, it covers the next request of any kind, or a whole
 /// transaction. Other subcommands of CLIENT do not count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Caching {
+pub enum Caching {
     Unset,
     ThisRequest,
     NextRequest,
@@ -137,7 +139,7 @@ pub(crate) enum Caching {
 
 /// How to handle a request.
 #[derive(Debug)]
-pub(crate) enum Action {
+pub enum Action {
     /// Run it as a keyspace command.
     Run(&'static Command),
     /// Let [`Session::serve`] answer it.
@@ -162,9 +164,10 @@ pub(crate) enum Action {
 
 impl Session {
     /// The session of a newly accepted connection.
-    pub(crate) fn new(client: Arc<Client>, port: &Port) -> Session {
+    pub fn new(client: Arc<Client>, port: &Port, role: Arc<dyn Role>) -> Session {
         Session {
-            role: Role::new(port, &client),
+            reach: role.reach(),
+            role,
             addressing: Addressing::of(&port.settings, client.peer),
             authenticated: login::begin(&port.server.users, &client),
             penalty: Duration::ZERO,
@@ -182,6 +185,7 @@ impl Session {
             watches: Watches::default(),
             export: Default::default(),
             export_cut: None,
+            export_pieces: None,
             debugging: Debugging::default(),
             transfer: None,
             proxy: Default::default(),
@@ -189,17 +193,24 @@ impl Session {
         }
     }
 
+    /// Whether a request has to wait for unconfirmed subscriptions. Consecutive changes are confirmed together.
+    #[inline]
+    pub fn follows_subscriptions(&self, args: Args<'_>) -> bool {
+        self.client.has_unannounced.is_on()
+            && !command::lookup(args[0]).is_some_and(|command| command.flags.has(Flags::SUBSCRIPTION))
+    }
+
     pub(super) fn is_in_exec(&self) -> bool {
         self.run_context != RunContext::Request
     }
 
     /// Whether the client wants no reply to the current request.
-    pub(crate) fn is_muted(&self) -> bool {
+    pub fn is_muted(&self) -> bool {
         self.muted
     }
 
     /// The client's identity and protocol, for a command that travels over a link.
-    pub(crate) fn batch_options(&self) -> BatchOptions {
+    pub fn batch_options(&self) -> BatchOptions {
         let client = &self.client;
         let (id, address, name) = match client.claim() {
             Some(claim) => (claim.id, format!("{} {}", client.peer, claim.address), claim.name),
@@ -217,7 +228,7 @@ impl Session {
     }
 
     /// Begins a request, and determines whether the client wants its reply.
-    pub(crate) fn begin(&mut self) {
+    pub fn begin(&mut self) {
         self.replies_are_logged = false;
         self.caching = match self.caching {
             Caching::NextRequest => Caching::ThisRequest,
@@ -252,25 +263,20 @@ impl Session {
     }
 
     /// Continues a request that was held. `muted` is what [`begin`](Session::begin) determined before.
-    pub(crate) fn resume(&mut self, muted: bool) {
+    pub fn resume(&mut self, muted: bool) {
         self.muted = muted;
     }
 
     /// Whether the client has to give the password before any other command. A client that connected while no password
     /// was required need not give one later, and no client needs one while none is required.
-    pub(crate) fn lacks_password(&self, port: &Port) -> bool {
+    pub fn lacks_password(&self, port: &Port) -> bool {
         !self.authenticated && port.server.users.needs_login()
     }
 
     /// The first step of every request, on every kind of port: finds its command in the port's table, and checks its arguments and the
     /// client's password and rights. `args` is not empty. Fails with [`Action::Refuse`] or [`Action::Close`].
     #[inline]
-    pub(crate) fn admit(
-        &self,
-        table: &Table,
-        args: Args<'_>,
-        port: &Port,
-    ) -> Result<&'static Command, Action> {
+    pub fn admit(&self, table: &Table, args: Args<'_>, port: &Port) -> Result<&'static Command, Action> {
         // A browser that was tricked into connecting sends these words. Redis looks for the same ones.
         if args[0].eq_ignore_ascii_case(b"post") || args[0].eq_ignore_ascii_case(b"host:") {
             return Err(Action::Close);
@@ -311,7 +317,7 @@ impl Session {
             }
             Ok(()) if context == Context::Queue && command.flags.has(Flags::NO_MULTI) => NOT_INSIDE_MULTI,
             Ok(()) if self.sends_cluster_probe(command, args) => CROSS_SLOT,
-            Ok(()) if self.role.rejects_slots_first((port, &self.client), command, args, context) => {
+            Ok(()) if self.reach.rejects_slots_first((port, &self.client), command, args, context) => {
                 CROSS_SLOT
             }
             Ok(()) => match self.permit(top, args, context, port) {
@@ -334,7 +340,7 @@ impl Session {
     #[inline]
     pub(crate) fn sends_cluster_probe(&self, command: &Command, args: Args<'_>) -> bool {
         crate::adaptations::is_cluster_probe(command, args)
-            && self.role.hides_shards()
+            && self.reach.hides_shards()
             && self.client.db() == 0
             && self.multi.is_none()
     }
@@ -386,7 +392,7 @@ impl Session {
     }
 
     /// Decides what to do with a request on a data port. `args` is not empty.
-    pub(crate) fn on_request(&self, args: Args<'_>, port: &Port) -> Action {
+    pub fn on_request(&self, args: Args<'_>, port: &Port) -> Action {
         let command = match self.admit(command::table(), args, port) {
             Ok(command) => command,
             Err(refusal) => return refusal,
@@ -438,7 +444,7 @@ impl Session {
                     || self.needs_checkpoint(command);
                 Action::Serve {
                     command,
-                    timing: if waits { Timing::InOrder } else { self.role.timing(command, args) },
+                    timing: if waits { Timing::InOrder } else { self.reach.timing(command, args) },
                 }
             }
         }
@@ -448,7 +454,7 @@ impl Session {
     fn queues_in_order(&self) -> bool {
         let queued = self.multi.iter().flat_map(|multi| &multi.commands);
         let mut served = queued.filter(|(command, _)| !command.flags.has(Flags::PUBLISHES));
-        served.any(|(command, _)| self.role.timing(command, &[]) != Timing::AtOnce)
+        served.any(|(command, _)| self.reach.timing(command, &[]) != Timing::AtOnce)
     }
 
     /// Whether this is the EXEC of a transaction that changes the session.
@@ -473,7 +479,7 @@ impl Session {
     }
 
     /// Keeps a command for EXEC.
-    pub(crate) fn queue(&mut self, command: &'static Command, args: Args<'_>) {
+    pub fn queue(&mut self, command: &'static Command, args: Args<'_>) {
         if let Some(multi) = &mut self.multi {
             /// Memory of an argument beside its bytes, and of a command beside its arguments.
             const OVERHEAD_BYTES: usize = 32;
@@ -486,7 +492,7 @@ impl Session {
     }
 
     /// A request was refused. If it came after MULTI, EXEC runs nothing.
-    pub(crate) fn record_refusal(&mut self, command: Option<&'static Command>, error: &Error) {
+    pub fn record_refusal(&mut self, command: Option<&'static Command>, error: &Error) {
         if let Some(command) = command {
             self.extend_caching(command);
         }
@@ -509,7 +515,7 @@ impl Session {
 
     /// Runs a command that the session answers. It writes one reply to `out`, unless the reply takes time (see
     /// [`Next`]) or CLIENT REPLY suppresses it.
-    pub(crate) fn serve(
+    pub fn serve(
         &mut self,
         command: &'static Command,
         args: Args<'_>,
@@ -530,7 +536,7 @@ impl Session {
     }
 
     /// Logs in. A failed attempt does not log a client out.
-    pub(crate) fn log_in(&mut self, command: &[u8], user: &[u8], password: &[u8], port: &Port) -> Outcome {
+    pub fn log_in(&mut self, command: &[u8], user: &[u8], password: &[u8], port: &Port) -> Outcome {
         let users = &port.server.users;
         let client = &self.client;
         if users.are_unknown() {
@@ -551,7 +557,7 @@ impl Session {
         Ok(())
     }
 
-    pub(crate) fn reset(&mut self, port: &Port) {
+    pub fn reset(&mut self, port: &Port) {
         port.remove_monitor(&self.client);
         port.server.channels.leave(&self.client);
         port.tracking.stop(&self.client);
@@ -588,7 +594,7 @@ impl Session {
 
 /// Refuses a write beyond a lowered `proto-max-bulk-len`. The keyspace checks only the default, because the setting is one server's.
 #[inline]
-pub(crate) fn check_offset(command: &Command, args: Args<'_>, limit: u64) -> Outcome {
+pub fn check_offset(command: &Command, args: Args<'_>, limit: u64) -> Outcome {
     if limit >= MAX_STRING_BYTES as u64 {
         return Ok(());
     }

@@ -8,11 +8,9 @@ use super::intake::Intake;
 use super::listener::{self, ACCEPT_PAUSE, REFUSAL_INTERVAL};
 use crate::client::Client;
 use crate::connection::transport::socket::ClientSocket;
-use crate::port::BACKLOG;
-use crate::port::backend::vacancy::PortBackend;
-use crate::port::state::PortState;
+use crate::port::{BACKLOG, Port};
 use crate::stats::clock;
-use kvorum_cluster::Mode;
+use futures::future::BoxFuture;
 use socket2::SockRef;
 use std::fs::Permissions;
 use std::io;
@@ -24,41 +22,45 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::warn;
 
+/// Registers the socket of an admitted client with the runtime that polls it, and completes its TLS handshake.
+pub(crate) type Opening = BoxFuture<'static, Option<ClientSocket>>;
+
+/// Starts a task that serves an admitted client. The task calls [`Port::leave`] if the socket does not open.
+pub type Spawn = Box<dyn FnMut(Arc<Client>, Opening) + Send>;
+
 /// The accept loop of the endpoint.
-pub(crate) struct EndpointListener {
-    endpoint: Arc<PortState<PortBackend>>,
+pub struct EndpointListener {
+    port: Arc<Port>,
+    spawn: Spawn,
     /// It stands in for a data port at the base port.
     is_base_port: bool,
     intake: Intake,
-    /// Selects the thread of the next connection.
-    accepted: usize,
     last_warning: Option<Instant>,
     reported_refusals: u64,
 }
 
 impl EndpointListener {
-    pub(crate) fn new(endpoint: Arc<PortState<PortBackend>>) -> EndpointListener {
+    pub fn new(port: Arc<Port>, spawn: Spawn) -> EndpointListener {
         EndpointListener {
-            intake: Intake::new(&endpoint.port.server.stalls),
-            endpoint,
+            intake: Intake::new(&port.server.stalls),
+            port,
+            spawn,
             is_base_port: false,
-            accepted: 0,
             last_warning: None,
             reported_refusals: 0,
         }
     }
 
     /// The listener of a base port that has no replica.
-    pub(crate) fn at_base_port(endpoint: Arc<PortState<PortBackend>>) -> EndpointListener {
-        EndpointListener { is_base_port: true, ..EndpointListener::new(endpoint) }
+    pub fn at_base_port(port: Arc<Port>, spawn: Spawn) -> EndpointListener {
+        EndpointListener { is_base_port: true, ..EndpointListener::new(port, spawn) }
     }
 
     /// Accepts connections until `stopped` closes.
-    pub(crate) async fn listen(
+    pub async fn listen(
         mut self,
         tcp: Option<TcpListener>,
         unix: Option<UnixListener>,
@@ -69,7 +71,7 @@ impl EndpointListener {
     }
 
     /// The part of [`listen`](Self::listen) that leaves the sockets open. Cancel-safe.
-    pub(crate) async fn accept(
+    pub async fn accept(
         &mut self,
         tcp: Option<&TcpListener>,
         unix: Option<&UnixListener>,
@@ -98,14 +100,14 @@ impl EndpointListener {
     }
 
     /// Closes the sockets.
-    pub(crate) fn close(self, tcp: Option<TcpListener>, unix: Option<UnixListener>) {
+    pub fn close(self, tcp: Option<TcpListener>, unix: Option<UnixListener>) {
         if unix.is_some() {
-            let _ = std::fs::remove_file(&self.endpoint.port.settings.start.unixsocket);
+            let _ = std::fs::remove_file(&self.port.settings.start.unixsocket);
         }
         drop((tcp, unix));
         if self.is_base_port {
             // A replica may take this address, and clients must not mistake their connection for one to it.
-            for client in self.endpoint.port.clients.all().iter().filter(|it| it.uses_base_port.is_on()) {
+            for client in self.port.clients.all().iter().filter(|it| it.uses_base_port.is_on()) {
                 client.is_draining.set(true);
                 client.notify();
             }
@@ -114,7 +116,7 @@ impl EndpointListener {
 
     fn accept_tcp(&mut self, tcp: TcpStream, peer: SocketAddr, stopped: watch::Receiver<()>) {
         let Ok(local) = tcp.local_addr() else { return };
-        let port = Arc::clone(&self.endpoint.port);
+        let port = Arc::clone(&self.port);
         let client = match listener::admit(&port, &tcp, peer, local) {
             Ok(client) => client,
             Err(error) => {
@@ -131,7 +133,7 @@ impl EndpointListener {
     }
 
     fn accept_unix(&mut self, stream: UnixStream) {
-        let port = &self.endpoint.port;
+        let port = &self.port;
         let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         if let Err(error) = listener::check_admission(port, here) {
             let socket = SockRef::from(&stream);
@@ -152,32 +154,12 @@ impl EndpointListener {
         open: impl Future<Output = Option<ClientSocket>> + Send + 'static,
     ) {
         client.belongs_to(self.intake.generation);
-        let endpoint = Arc::clone(&self.endpoint);
-        // On the heap, so that an idle connection keeps no room for the handshake.
-        let open = Box::pin(open);
-        self.next_runtime().spawn(async move {
-            match open.await {
-                Some(socket) => crate::connection::serve(endpoint, socket, client).await,
-                None => endpoint.port.leave(&client),
-            }
-        });
-    }
-
-    /// In cluster mode, the shard threads take turns. In standalone mode, clients share the shard's thread.
-    fn next_runtime(&mut self) -> Handle {
-        let Some(node) = self.endpoint.node() else { return Handle::current() };
-        let threads = node.shard_runtimes();
-        if threads.is_empty() || node.view().is_none_or(|view| view.topology.mode == Mode::Standalone) {
-            let shards = node.shards_here();
-            return shards.first().map_or_else(Handle::current, |shard| shard.runtime().clone());
-        }
-        self.accepted = (self.accepted + 1) % threads.len();
-        threads[self.accepted].clone()
+        (self.spawn)(client, Box::pin(open));
     }
 
     fn report_refusals(&mut self) {
         if self.may_warn() {
-            listener::report_refusals(&self.endpoint.port, &mut self.reported_refusals);
+            listener::report_refusals(&self.port, &mut self.reported_refusals);
         }
     }
 
@@ -191,7 +173,7 @@ impl EndpointListener {
 }
 
 /// Listens on a unix socket. It replaces a socket file on which nobody listens, and no other file.
-pub(crate) fn open_unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
+pub fn open_unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
     let is_socket = path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket());
     let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
     if is_socket && std::os::unix::net::UnixStream::connect(path).is_err_and(is_refused) {

@@ -5,18 +5,15 @@
 
 use super::intake::Intake;
 use crate::client::Client;
-use crate::connection;
-use crate::connection::transport::socket::ClientSocket;
 use crate::limits::admission::{Refusal, Rules};
-use crate::port::BACKLOG;
 use crate::port::backend::Backend;
 use crate::port::server::tls::{NEEDS_TLS, negotiate};
 use crate::port::state::PortState;
-use crate::port::{Port, ServerContext};
+use crate::port::{BACKLOG, Port, ServerContext};
+use crate::stats::clock::NextTurn;
 use crate::stats::{SAMPLE_INTERVAL, clock};
 use futures::FutureExt;
 use kvorum_config::{Settings, TlsMode};
-use kvorum_node::next_turn;
 use kvorum_tls::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Read};
@@ -43,14 +40,14 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// How often a port without connections is sampled.
 const EMPTY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the log reports that clients are refused.
-pub(in crate::connection) const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
+pub const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Refused clients of all ports that get a handshake at a time, so that they can read the reason, and how long that may take.
 static REFUSING: Semaphore = Semaphore::const_new(16);
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Clients know this refusal by its first words.
-pub(in crate::connection) const DENIED: &str = "DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. \
+pub const DENIED: &str = "DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. \
     Only clients on this server's machine may connect. Set requirepass, or protected-mode to false.";
 
 /// Listens on an address.
@@ -66,39 +63,15 @@ pub fn open_listener(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Accepts connections of a data port until `stopped` closes, then waits for them to finish.
-pub(crate) async fn listen<R: Backend>(
-    listener: TcpListener,
-    shared: Arc<PortState<R>>,
-    stopped: watch::Receiver<()>,
-) {
-    let (mut refused, mut refusals_told) = (0, clock::now());
-    let on_tick = |now: Instant| {
-        if let Some(replica) = shared.replica() {
-            shared
-                .port
-                .saves
-                .observe(replica.admin().snapshots().built, || replica.admin().keyspace().sequence);
-        }
-        if now.duration_since(refusals_told) >= REFUSAL_INTERVAL {
-            refusals_told = now;
-            report_refusals(&shared.port, &mut refused);
-        }
-    };
-    let state = Arc::clone(&shared);
-    let serve =
-        move |stream, client| connection::serve(Arc::clone(&state), ClientSocket::Tcp(stream), client);
-    accept_until(listener, stopped, &shared.port, &shared.draining, serve, on_tick).await;
-}
-
 /// Accepts connections of a port until `stopped` closes, and spawns what `serve` returns for each. Then it sets
 /// `draining` and waits for the connections to finish. It calls `on_tick` regularly.
-pub(crate) async fn accept_until<C>(
+pub async fn accept_until<C>(
     listener: TcpListener,
     mut stopped: watch::Receiver<()>,
     port: &Arc<Port>,
     draining: &AtomicBool,
     serve: impl Fn(Stream, Arc<Client>) -> C + Clone + Send + 'static,
+    next_turn: NextTurn,
     mut on_tick: impl FnMut(Instant),
 ) where
     C: Future<Output = ()> + Send + 'static,
@@ -182,14 +155,14 @@ pub(crate) async fn accept_until<C>(
 }
 
 /// Samples the statistics, and disconnects clients that are idle or do not read. Must be called regularly.
-pub(crate) fn sweep(port: &Port, now: Instant) {
+pub fn sweep(port: &Port, now: Instant) {
     port.stats.sample(now);
     end_idle(port, now);
     end_unread(port, now);
 }
 
 /// Closes a port whose connections belong to no listener. They finish the requests that they have received.
-pub(crate) async fn drain<R>(shared: &PortState<R>) {
+pub async fn drain<R>(shared: &PortState<R>) {
     let clients = &shared.port.clients;
     shared.draining.store(true, Ordering::Release);
     for client in clients.all() {
@@ -205,7 +178,7 @@ pub(crate) async fn drain<R>(shared: &PortState<R>) {
 }
 
 /// Logs how many clients were refused since the last time.
-pub(in crate::connection) fn report_refusals(port: &Port, reported: &mut u64) {
+pub fn report_refusals(port: &Port, reported: &mut u64) {
     let counts: Vec<(Refusal, u64)> = port.limits.refused().filter(|(_, count)| *count > 0).collect();
     let total = counts.iter().map(|(_, count)| count).sum();
     if total > *reported {
@@ -239,7 +212,7 @@ pub(in crate::connection) fn admit(
 }
 
 /// Applies `protected-mode` and the connection limits, and counts a rejection.
-pub(in crate::connection) fn check_admission(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
+pub fn check_admission(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
     let admitted = match port.is_protected() && !peer.ip().to_canonical().is_loopback() {
         true => Err(deny(port)),
         false => port.admit(peer.ip(), clock::now()).map_err(Refusal::text),
@@ -249,7 +222,7 @@ pub(in crate::connection) fn check_admission(port: &Port, peer: SocketAddr) -> R
 
 /// Like [`check_admission`], for the client of a proxy, which is not trusted. A proxy on this machine applies
 /// `protected-mode` to its clients itself.
-pub(in crate::connection) fn check_proxied(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
+pub fn check_proxied(port: &Port, peer: SocketAddr) -> Result<(), &'static str> {
     let admitted = match port.is_protected() && !peer.ip().to_canonical().is_loopback() {
         true => Err(deny(port)),
         false => {
@@ -315,7 +288,7 @@ pub(in crate::connection) fn discard_request(mut socket: &socket2::Socket) {
 }
 
 /// Applies `tcp-keepalive` to a connection.
-pub(crate) fn keep_alive(stream: &TcpStream, settings: &Settings) {
+pub fn keep_alive(stream: &TcpStream, settings: &Settings) {
     let keepalive_s = settings.tcp_keepalive.get();
     if keepalive_s > 0 {
         let time = Duration::from_secs(keepalive_s);
@@ -328,7 +301,7 @@ pub(crate) fn keep_alive(stream: &TcpStream, settings: &Settings) {
 }
 
 /// Removes a client from the port's lists, however its connection ended.
-pub(crate) struct Registration<'a>(pub(crate) &'a Port, pub(crate) &'a Arc<Client>);
+pub struct Registration<'a>(pub &'a Port, pub &'a Arc<Client>);
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
@@ -417,7 +390,7 @@ mod tests {
     async fn every_connection_has_its_options_as_they_are_set_when_it_is_let_in() {
         let listener = open_listener(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = listener.local_addr().unwrap();
-        let shared = PortState::<Scripted>::new(port(), None);
+        let shared = PortState::<Scripted>::new(port());
         for keepalive_s in [300, 60, 2, 0] {
             let _client = TcpStream::connect(address).await.unwrap();
             let (stream, peer) = listener.accept().await.unwrap();

@@ -1,6 +1,5 @@
 //! Accepts and admits clients, and starts the task of each connection.
 
-pub(crate) mod endpoint_listener;
-pub(crate) mod in_process;
+pub mod endpoint_listener;
 mod intake;
-pub(crate) mod listener;
+pub mod listener;

@@ -26,7 +26,7 @@ use crate::executor::CommandRuns;
 use crate::port::outcome::BatchOutcome;
 use crate::route::Destination;
 use kvorum_keyspace::Flags;
-use kvorum_node::Batch;
+use kvorum_replica::Batch;
 use std::collections::{VecDeque, vec_deque};
 use std::time::Instant;
 

@@ -5,17 +5,17 @@
 
 use crate::client::pubsub::Kind;
 use crate::command::restore_tracking;
+use crate::command::role::relay::ListenChange;
 use crate::connection::*;
-use crate::port::upstream::ListenChange;
 use bytes::Bytes;
 use kvorum_resp::client::Reply;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Precedes EXEC. All earlier requests must be answered.
     pub(in crate::connection) async fn set_checkpoint(&mut self) {
-        if self.client.is_subscriber() {
-            self.flush_publications().await;
-            self.listen_upstream(ListenChange::Flush).await;
+        if let Some(relay) = self.session.role.relay().filter(|_| self.client.is_subscriber()) {
+            relay.flush_publications().await;
+            _ = relay.listen(ListenChange::Flush).await;
         }
         self.out.append_raw(&self.client.outbox.take());
         self.session.set_checkpoint();
@@ -44,7 +44,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 self.finishing |= restore_tracking(context, &self.client, checkpoint.tracking).await.is_err();
             }
         }
-        self.listen_upstream(ListenChange::Prune).await;
+        if let Some(relay) = self.session.role.relay() {
+            _ = relay.listen(ListenChange::Prune).await;
+        }
         self.await_announcements().await;
         deliver_wanted(&self.client, &mut self.out);
     }

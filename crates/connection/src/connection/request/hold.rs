@@ -25,8 +25,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// when it has lost a connection, and would be sent to the dead leader again.
     pub(in crate::connection) async fn await_successors(&mut self) {
         let is_alone = self.pipeline.is_empty();
-        if let Some(node) = context(&self.shared, &self.replica).node.filter(|_| is_alone) {
-            let _ = tokio::time::timeout(SUCCESSOR_TIMEOUT, node.dead_leaders_replaced()).await;
+        if let Some(replica) = self.replica.as_ref().filter(|_| is_alone) {
+            let _ = tokio::time::timeout(SUCCESSOR_TIMEOUT, replica.dead_leaders_replaced()).await;
             self.refresh_view();
         }
     }

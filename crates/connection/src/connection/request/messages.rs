@@ -9,6 +9,7 @@
 //! While later commands of a pipeline are pending, both rules apply, so the invalidation is sent twice.
 
 use crate::connection::*;
+use kvorum_replica::Publication;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Takes the client's messages. Must be called between taking replies and writing them.
@@ -60,6 +61,17 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if self.client.outbox.len() > 0 && self.has_room() && !self.pipeline.ends_with_barrier() {
             self.queue_messages(handled);
         }
+    }
+
+    /// Sends a message of a script or transaction that has run.
+    pub(in crate::connection) fn publish(&mut self, publication: Publication) {
+        self.publishes = true;
+        self.session.role.publish(context(&self.shared, &self.replica), publication);
+    }
+
+    /// Whether the client should wait until earlier messages have left this process.
+    pub(in crate::connection) fn publishing_lags(&self) -> bool {
+        self.session.role.publishing_lags(context(&self.shared, &self.replica))
     }
 
     /// Puts the messages behind all dispatched requests and the first `handled` deferred entries.

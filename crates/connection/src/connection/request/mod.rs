@@ -1,13 +1,16 @@
 //! Handles one request: asks the session what to do with it, and then queues, routes or answers it.
 
+mod admission;
 pub(super) mod checkpoint;
 pub(super) mod hold;
 pub(super) mod messages;
+mod relay;
 pub(super) mod transaction;
 
 use super::*;
 use crate::command::is_uncounted;
 use crate::command::proxy_protocol::for_proxy::ignores_pause;
+use crate::command::role::Admission;
 use crate::executor::Announcement;
 use crate::stats::notices::Notice;
 use kvorum_endpoint::round::{CROSS_SLOT, crosses_slots};
@@ -22,7 +25,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         {
             return self.hold_request(args, until).await;
         }
-        if self.must_prepare_request(args) && !Box::pin(self.prepare_request(args)).await {
+        let admission = self.admission(args);
+        if admission != Admission::Now && !Box::pin(self.admit(admission, args)).await {
             return;
         }
         let action = self.session.on_request(args, &self.shared.port);
@@ -38,7 +42,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 let is_told = self.is_in_cluster()
                     && !self.session.is_muted()
                     && crosses_slots(command, self.client.db(), args, false)
-                    && !self.session.role.runs_across_slots(&self.shared.port, &self.client);
+                    && !self.session.reach.runs_across_slots(&self.shared.port, &self.client);
                 match self.session.watches.ask(self.client.db(), &args[1..], is_told) {
                     Ok(()) => action,
                     Err(error) => Action::Refuse { command: Some(command), error },
@@ -194,7 +198,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             && (self.batch_takes_replies() || self.pipeline.has_dispatched())
             && self.pipeline.waiting_commands().next().is_none()
             && !self.pipeline.dispatched().any(waits_to_publish);
-        let row = is_behind_data.then(|| message::row(args[0]))??;
+        if !is_behind_data {
+            return None;
+        }
+        let row = message::row(args[0])?;
         matches!(self.decide(row, args, self.options())?, Decision::Run(Destination::Leader)).then_some(row)
     }
 

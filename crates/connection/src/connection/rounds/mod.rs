@@ -18,7 +18,7 @@ use kvorum_endpoint::round::{Order, Output, RoundOptions, Rounds};
 use kvorum_endpoint::{Caller, Message, Router, Scope};
 use kvorum_keyspace::Watched;
 use kvorum_keyspace::command::transaction::Transaction;
-use kvorum_node::Publication;
+use kvorum_replica::Publication;
 use round::{AwaitedReply, Between, ReplyOrder, Round, RoundState};
 
 /// With this many replies, their average size replaces the estimate, so that the next round can be full.
@@ -149,7 +149,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             batch,
             order,
             keyless_shard: self.keyless_shard(),
-            may_cross_slots: self.session.role.may_cross_slots(),
+            may_cross_slots: self.session.reach.may_cross_slots(),
             blocking_hold: hold.map_or(Duration::ZERO, |hold| hold.blocking_time),
         };
         if let Some(mut round) = spare {

@@ -3,10 +3,9 @@
 //! The script runs on a thread of its own, on a copy of this server's replica. The connection passes it one command
 //! for each output that the client has taken, so neither channel holds more than one message.
 
-use crate::command::scripting::script_debug::DebugRequest;
+use crate::command::scripting::script_debug::{DebugRequest, DebugTarget};
 use crate::connection::*;
-use kvorum_keyspace::{ArgVec, DebugConsole, Error, home_slot, slot_of};
-use kvorum_node::{DebugError, Shard};
+use kvorum_keyspace::{ArgVec, DebugConsole, Error};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -57,9 +56,9 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     }
 
     async fn start_debugging(&mut self, request: DebugRequest) -> Result<DebugSession, Error> {
-        let rejected = |error: DebugError| Error::owned(format!("ERR {error}"));
-        let (shard, port) = self.local_replica(&request)?;
-        let copy = shard.copy_for_debugging().await.map_err(rejected)?;
+        let copying =
+            self.session.role.debug_target(&self.session, context(&self.shared, &self.replica), &request)?;
+        let DebugTarget { copy, port } = copying.await?;
         let mut out = Box::new(BatchOutcome::new(self.client.protocol()));
         out.limit(self.reply_limit(), || self.shared.port.server.allowance.meter());
         out.belongs_to(self.client.id, || port);
@@ -74,45 +73,18 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             let watched = Rc::clone(&console);
             let is_attended = move || watched.is_attended(clock::now());
             let args: ArgVec<'_> = request.args.iter().map(Vec::as_slice).collect();
-            let outcome =
-                copy.run((request.command, client.db(), &args), console.clone(), is_attended, &mut *out);
+            let outcome = copy.run(
+                (request.command, client.db(), &args),
+                console.clone(),
+                Box::new(is_attended),
+                &mut out,
+            );
             for (_, denied) in out.take_denials() {
                 port.record_denial(denied, &client);
             }
-            (console.last_output.take(), outcome.map(|()| out).map_err(rejected))
+            (console.last_output.take(), outcome.map(|()| out))
         });
         Ok(DebugSession { commands, outputs, script })
-    }
-
-    /// This server's replica of the shard that has the script's keys, and its data port.
-    fn local_replica(&self, request: &DebugRequest) -> Result<(Shard, Arc<dyn OpenPort>), Error> {
-        let node = self.shared.node().ok_or(Error::new(
-            "ERR Scripts cannot be debugged through a proxy: connect to a server's data port or endpoint",
-        ))?;
-        let view = self.view.as_deref().ok_or(Error::new(route::NOT_SERVED))?;
-        let args: ArgVec<'_> = request.args.iter().map(Vec::as_slice).collect();
-        let db = self.client.db();
-        if self.is_in_cluster() && kvorum_endpoint::round::crosses_slots(request.command, db, &args, true) {
-            return Err(Error::new(route::CROSS_SLOT));
-        }
-        let own = context(&self.shared, &self.replica).shard().map(|shard| shard.id());
-        let mut owner = view.topology.shards.iter().find(|shard| own.is_none_or(|own| own == shard.id));
-        request.command.for_each_key(&args, &mut |key| owner = view.topology.shard_of_slot(slot_of(key)));
-        if let Some(home) = home_slot(db).filter(|_| self.is_in_cluster()) {
-            owner = view.topology.shard_of_slot(home);
-        }
-        let owner = owner.ok_or(Error::new(route::NOT_SERVED))?;
-        if let Some(shard) = node.shard(owner.id)
-            && let Some(port) = self.shared.port.server.all_ports.of(shard.replica())
-        {
-            return Ok((shard, port));
-        }
-        let address =
-            view.leader(owner).and_then(|leader| self.session.addressing.replica(&view.topology, leader.id));
-        let (host, port) = address.ok_or(Error::new(route::CLUSTER_DOWN))?;
-        Err(Error::owned(format!(
-            "ERR Debugging needs a server with a replica of the script's shard: connect to {host}:{port}"
-        )))
     }
 
     /// Passes commands and outputs on until the script has ended.

@@ -1,5 +1,4 @@
-//! What takes over a socket after its last ordinary reply: the Lua debugger, SYNC, a link or the endpoint.
+//! What takes over a socket after its last ordinary reply: the Lua debugger or SYNC.
 
 pub(super) mod debugger;
-pub(crate) mod export;
-pub(super) mod transfer;
+pub(super) mod export;

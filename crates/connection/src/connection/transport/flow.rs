@@ -5,7 +5,7 @@ use crate::connection::*;
 /// Bytes that may be read ahead while an outcome is pending: enough to notice that a client has disconnected.
 pub(in crate::connection) const READ_AHEAD_BYTES: usize = 256 * 1024;
 /// Bytes of batches that may always be in flight.
-const BYTES_IN_FLIGHT: usize = kvorum_node::CHUNK_BYTES;
+const BYTES_IN_FLIGHT: usize = kvorum_replica::CHUNK_BYTES;
 /// The same while clients have plenty of memory left. A pipeline gets at most this much through in a round trip between servers.
 const BULK_BYTES_IN_FLIGHT: usize = pipeline::BATCHES_IN_FLIGHT * batch::BATCH_BYTES;
 /// The largest read. Together with the rest of the read before, it fills about one batch.
@@ -51,7 +51,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             || !(self.wants_bytes || self.may_read_ahead())
             || self.waits_for_memory()
         {
-            if self.decoder.capacity() > kvorum_node::CHUNK_BYTES {
+            if self.decoder.capacity() > kvorum_replica::CHUNK_BYTES {
                 self.decoder.shrink();
             }
             return Ok(false);
@@ -133,7 +133,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
     /// Whether the bytes in flight allow another batch.
     pub(in crate::connection) fn may_submit_more_bytes(&self) -> bool {
         // A large write goes through the log in chunks, and later batches would overtake it.
-        let is_chunked = |dispatched: &Dispatched| matches!(dispatched, Dispatched::Running(running) if running.bytes >= kvorum_node::CHUNK_BYTES);
+        let is_chunked = |dispatched: &Dispatched| matches!(dispatched, Dispatched::Running(running) if running.bytes >= kvorum_replica::CHUNK_BYTES);
         self.pipeline.bytes_in_flight() < BYTES_IN_FLIGHT
             || self.pipeline.bytes_in_flight() < BULK_BYTES_IN_FLIGHT
                 && self.shared.port.server.allowance.is_mostly_free()

@@ -2,5 +2,5 @@
 
 pub(super) mod arrivals;
 pub(super) mod flow;
-pub(crate) mod socket;
-pub(crate) mod wire;
+pub mod socket;
+pub mod wire;

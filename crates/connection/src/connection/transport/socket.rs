@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 
 /// A stream of bytes between a client and this server.
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
+pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     /// Whether there may be bytes to read.
     fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
 
@@ -36,7 +36,7 @@ impl Socket for Stream {
 }
 
 /// Either kind of socket, so that the connection code is compiled once.
-pub(crate) enum ClientSocket {
+pub enum ClientSocket {
     Tcp(Stream),
     Unix(UnixStream),
 }
@@ -101,7 +101,7 @@ impl AsyncWrite for ClientSocket {
 }
 
 /// Both ends are in one process, so no bytes wait in a kernel.
-#[cfg(any(test, feature = "simulation"))]
+#[cfg(any(test, feature = "testing"))]
 impl Socket for tokio::io::DuplexStream {
     fn poll_readable(&self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))

@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// Free space in the buffer for each read.
 pub(in crate::connection) const READ_BYTES: usize = 16 * 1024;
 /// How long a client may take to read its last replies before the connection closes.
-pub(in crate::connection) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
+pub const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a closing port waits for a silent client, if all replies that it ever got fit [`RECEIVE_BUFFER_BYTES`].
 /// An idle connection in a pool never notices the end, and would delay every shutdown by [`GOODBYE_TIMEOUT`].
 const SILENT_GOODBYE_TIMEOUT: Duration = Duration::from_millis(250);

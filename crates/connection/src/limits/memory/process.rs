@@ -27,7 +27,7 @@ pub fn set_untouched_bytes(bytes: u64) {
 }
 
 /// The live allocations that take memory.
-pub(crate) fn allocated_bytes() -> u64 {
+pub fn allocated_bytes() -> u64 {
     kvorum_allocator::live_bytes().saturating_sub(UNTOUCHED_BYTES.load(Ordering::Relaxed))
 }
 
@@ -58,7 +58,7 @@ fn fits_huge_pages(memory_bytes: u64, page_bytes: u64) -> bool {
 /// Turns huge pages on while the data is large, unless its `limit` is small. Must be called regularly.
 ///
 /// In an emptied server, the kernel would otherwise fill the gaps between the remaining blocks to make huge pages.
-pub(crate) fn look_at_data(
+pub fn look_at_data(
     is_allowed: bool,
     limit: Option<u64>,
     bytes: impl FnOnce() -> u64,

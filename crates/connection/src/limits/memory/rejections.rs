@@ -81,7 +81,7 @@ pub(crate) fn without_abort(error: &[u8]) -> &[u8] {
 
 /// For each cause: the rejections since the port opened, and the time of the last one.
 #[derive(Debug, Default)]
-pub(crate) struct OomRejections(Mutex<[(u64, Option<Instant>); OomCause::ALL.len()]>);
+pub struct OomRejections(Mutex<[(u64, Option<Instant>); OomCause::ALL.len()]>);
 
 impl OomRejections {
     /// Counts an error reply, if its cause is lack of memory.
@@ -91,22 +91,22 @@ impl OomRejections {
         }
     }
 
-    pub(crate) fn record(&self, cause: OomCause, rejections: u64) {
+    pub fn record(&self, cause: OomCause, rejections: u64) {
         let (count, last) = &mut self.0.lock()[cause as usize];
         *count += rejections;
         *last = Some(Instant::now());
     }
 
-    pub(crate) fn count(&self, cause: OomCause) -> u64 {
+    pub fn count(&self, cause: OomCause) -> u64 {
         self.0.lock()[cause as usize].0
     }
 
     /// The time since the last rejection.
-    pub(crate) fn age(&self, cause: OomCause) -> Option<Duration> {
+    pub fn age(&self, cause: OomCause) -> Option<Duration> {
         self.0.lock()[cause as usize].1.map(|last| last.elapsed())
     }
 
-    pub(crate) fn is_recent(&self, cause: OomCause) -> bool {
+    pub fn is_recent(&self, cause: OomCause) -> bool {
         self.age(cause).is_some_and(|age| age < OOM_WINDOW)
     }
 }

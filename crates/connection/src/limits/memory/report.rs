@@ -1,6 +1,6 @@
 //! Where the memory of a server goes, for INFO, MEMORY STATS, the metrics and the console.
 
-use kvorum_node::MemoryUse;
+use kvorum_memory::MemoryUse;
 use serde::{Deserialize, Serialize};
 
 /// The last measurement of a server, in bytes.
@@ -59,7 +59,7 @@ impl MemoryReport {
     }
 
     /// The limits and the uses, by name.
-    pub(crate) fn fields(&self) -> impl Iterator<Item = (&'static str, u64)> {
+    pub fn fields(&self) -> impl Iterator<Item = (&'static str, u64)> {
         [("data_limit", self.data_limit), ("shared_limit", self.shared_limit)].into_iter().chain(self.uses())
     }
 }

@@ -5,12 +5,12 @@ use crate::stats::keyspace::KeyspaceStats;
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, SettingValues};
 use kvorum_keyspace::Slot;
-use kvorum_node::{LeaderTransferError, SnapshotStats};
+use kvorum_replica::LeaderTransferError;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Inspects and administers the replica behind a port.
-pub(crate) trait ReplicaAdmin: Sync {
+pub trait ReplicaAdmin: Sync {
     /// The replica's state in Raft.
     fn raft_status(&self) -> RaftStatus;
 
@@ -23,8 +23,8 @@ pub(crate) trait ReplicaAdmin: Sync {
     /// Sizes and counters of the keyspace.
     fn keyspace(&self) -> KeyspaceStats;
 
-    /// Statistics of the replica's snapshots.
-    fn snapshots(&self) -> SnapshotStats;
+    /// The snapshots that the replica has built since it was opened.
+    fn snapshots_built(&self) -> u64;
 
     /// Whether expired keys are removed even if no command touches them.
     fn set_active_expire(&self, on: bool);
@@ -61,31 +61,31 @@ pub(crate) trait ReplicaAdmin: Sync {
 
 /// Writes a snapshot of everything applied here. Returns the number of changes to the data that it has at
 /// least.
-pub(crate) type Saver = Box<dyn Fn() -> BoxFuture<'static, Result<u64, String>> + Send>;
+pub type Saver = Box<dyn Fn() -> BoxFuture<'static, Result<u64, String>> + Send>;
 
 /// The state of a replica in Raft.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RaftStatus {
+pub struct RaftStatus {
     /// `leader`, `follower`, `candidate` or `learner`.
-    pub(crate) role: &'static str,
+    pub role: &'static str,
     /// The current term.
-    pub(crate) term: u64,
+    pub term: u64,
     /// Whether it is the leader and may serve requests.
-    pub(crate) serves: bool,
+    pub serves: bool,
     /// The leader's replica id, if known.
-    pub(crate) leader: Option<u64>,
+    pub leader: Option<u64>,
     /// Index of the last entry in its log.
-    pub(crate) last: u64,
+    pub last: u64,
     /// Index of the last committed entry.
-    pub(crate) committed: u64,
+    pub committed: u64,
     /// Index of the last applied entry.
-    pub(crate) applied: u64,
+    pub applied: u64,
     /// On the leader: the last index that each replica is known to have in its log.
-    pub(crate) matched: BTreeMap<u64, u64>,
+    pub matched: BTreeMap<u64, u64>,
     /// Why the replica has stopped, if it has.
-    pub(crate) failed: Option<String>,
+    pub failed: Option<String>,
     /// Whether the server's disk is full, so that commands that may grow the data are refused.
-    pub(crate) disk_full: bool,
+    pub disk_full: bool,
     /// Published messages that may not have reached another server.
-    pub(crate) lost_publications: u64,
+    pub lost_publications: u64,
 }

@@ -3,16 +3,16 @@
 //! [`Backend`] is the data path, and [`ReplicaAdmin`] has the administrative operations. Both are traits so
 //! that connection tests can script failures and delays.
 
-pub(crate) mod admin;
-mod node;
-pub(crate) mod vacancy;
+pub mod absent;
+pub mod admin;
 
 use self::admin::ReplicaAdmin;
 use crate::port::outcome::BatchOutcome;
+use crate::port::pause::ScriptFlags;
 use futures::future::BoxFuture;
 use kvorum_cluster::{ReplicaId, View};
 use kvorum_keyspace::Slot;
-use kvorum_node::{Batch, Publication, ReadError, ReplySink, SubmitError};
+use kvorum_replica::{Batch, Publication, ReadError, ReplySink};
 use std::any::Any;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 /// Why a submitted batch has no replies.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// Definite: no leader, so none of its commands ran. Returns the batch.
     NotLeader(Batch),
     /// Definite: the leader holds such commands, for example because of CLIENT PAUSE. Ask again at `until`.
@@ -39,7 +39,7 @@ pub(crate) enum Failure {
 ///
 /// Commands of the server get it as `dyn Backend`. Only connections run batches, so those methods need no
 /// `dyn`.
-pub(crate) trait Backend: Send + Sync + 'static {
+pub trait Backend: Any + Send + Sync + 'static {
     /// This server's view of the cluster.
     fn view(&self) -> Arc<View>;
 
@@ -112,32 +112,20 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// If the shard no longer owns this slot, waits until clients can be redirected to the new owner.
     fn await_new_owner(&self, slot: Slot) -> BoxFuture<'static, ()>;
 
+    /// Whether a replica is there. The endpoint has none, and neither has a data port whose replica has left.
+    fn has_data(&self) -> bool;
+
+    /// The scripts of the replica, or with `of_any_replica` those of the server's first one.
+    fn scripts(&self, of_any_replica: bool) -> Option<ScriptFlags>;
+
+    /// Resolves when each shard whose leader has just died has another one.
+    fn dead_leaders_replaced(&self) -> BoxFuture<'static, ()>;
+
     /// The operations of administrative commands.
     fn admin(&self) -> &dyn ReplicaAdmin;
 }
 
-impl From<SubmitError> for Failure {
-    fn from(error: SubmitError) -> Failure {
-        let refused = |text: &'static str| Failure::Refused(text.into());
-        match error {
-            SubmitError::NotLeader(batch, _) => Failure::NotLeader(batch),
-            SubmitError::Unknown => Failure::Unknown,
-            SubmitError::TimedOut | SubmitError::SessionClosed => Failure::NotRun,
-            SubmitError::CrossSlot(index) => Failure::CrossSlot(index),
-            SubmitError::TooLarge => refused("ERR the command is larger than 1 GiB"),
-            SubmitError::NeedsUpgrade(level) => Failure::Refused(kvorum_cluster::needs_upgrade(level).into()),
-            SubmitError::OutOfMemory => {
-                refused("OOM command not allowed when used memory would be > 'server-memory'.")
-            }
-            SubmitError::Busy(text) => refused(text),
-            SubmitError::NoSpace => {
-                refused("MISCONF The disk is full, and so is the reserve for commands that free space.")
-            }
-        }
-    }
-}
-
 /// The sink that the connection submitted with a batch.
-pub(crate) fn own(out: Box<dyn ReplySink>) -> Box<BatchOutcome> {
+pub fn own(out: Box<dyn ReplySink>) -> Box<BatchOutcome> {
     (out as Box<dyn Any>).downcast().expect("a batch comes back with the sink it went with")
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Runs a query in the whole cluster.
-pub(crate) async fn query_clients(server: &ServerContext, query: ClientQuery) -> ClientLines {
+pub async fn query_clients(server: &ServerContext, query: ClientQuery) -> ClientLines {
     let mut peers = server.peers.live();
     if let Some(wanted) = &query.filter.ids {
         peers.retain(|peer| {
@@ -33,7 +33,7 @@ pub(crate) async fn query_clients(server: &ServerContext, query: ClientQuery) ->
 }
 
 /// Runs a query on this server's proxies, its endpoint and, on a standalone leader, its data port.
-pub(crate) async fn query_local_clients(server: &ServerContext, query: &ClientQuery) -> ClientLines {
+pub async fn query_local_clients(server: &ServerContext, query: &ClientQuery) -> ClientLines {
     // First, because the query may close the connections of the proxies.
     let mut lines = server.proxies.ask(query).await;
     for open in server.all_ports.open() {
@@ -78,7 +78,7 @@ pub(crate) async fn invalidate(
 }
 
 /// The same for a client of this server.
-pub(crate) fn invalidate_local(server: &ServerContext, id: u64, keys: Option<&[Bytes]>) -> bool {
+pub fn invalidate_local(server: &ServerContext, id: u64, keys: Option<&[Bytes]>) -> bool {
     let client = server.all_ports.open().iter().find_map(|open| open.port().clients.get(id));
     client.inspect(|client| deliver_redirected(client, keys)).is_some_and(|client| !client.is_killed())
 }

@@ -1,10 +1,10 @@
 //! The state that all client ports of a process share.
 //!
-//! Contract: it holds no [`Node`](kvorum_node::Node). The node holds the ports as change listeners, so that
+//! Contract: it holds no node, not even behind a trait. The node holds the ports as change listeners, so that
 //! would be a reference cycle.
 
-pub(crate) mod shutdown;
-pub(crate) mod tls;
+pub mod shutdown;
+pub mod tls;
 
 use crate::acl::Catalog;
 use crate::acl::file::AclFile;
@@ -16,7 +16,7 @@ use crate::client::pubsub::Channels;
 use crate::limits::allowance::Allowance;
 use crate::port::OpenPort;
 use crate::port::all_ports::AllPorts;
-use crate::port::events::EndpointEvents;
+use crate::port::monitoring::EndpointEvents;
 use crate::port::presence::EndpointPeers;
 use crate::port::server::shutdown::Control;
 use crate::port::server::tls::ClientTls;
@@ -29,57 +29,58 @@ use kvorum_config::{ClusterValues, Password, Settings};
 use kvorum_endpoint::StallGuard;
 use kvorum_keyspace::{Args, Command, Outcome, Sink};
 use kvorum_resp::Protocol;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 /// The state of a server that does not belong to one port. A process has one.
 #[derive(Debug)]
-pub(crate) struct ServerContext {
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) commands: &'static CommandSet,
-    pub(crate) users: Arc<Users>,
-    pub(crate) tls: Arc<ClientTls>,
+pub struct ServerContext {
+    pub settings: Arc<Settings>,
+    pub commands: &'static CommandSet,
+    /// Only a server runs scripts.
+    pub run_for_script: OnceLock<ScriptCall>,
+    pub users: Arc<Users>,
+    pub tls: Arc<ClientTls>,
     /// The cluster-wide part of the configuration that was loaded last.
-    pub(crate) cluster_config: watch::Receiver<ClusterConfig>,
+    pub cluster_config: watch::Receiver<ClusterConfig>,
     /// The pub/sub subscriptions of all data ports.
-    pub(crate) channels: Channels,
-    pub(crate) events: EndpointEvents,
-    pub(crate) client_ids: Arc<ClientIds>,
-    pub(crate) peers: EndpointPeers,
-    pub(crate) proxies: Proxies,
-    pub(crate) tie_breaker: TieBreaker,
-    pub(crate) info_cache: parking_lot::Mutex<InfoCache>,
-    pub(crate) all_ports: AllPorts,
+    pub channels: Channels,
+    pub events: EndpointEvents,
+    pub client_ids: Arc<ClientIds>,
+    pub peers: EndpointPeers,
+    pub proxies: Proxies,
+    pub tie_breaker: TieBreaker,
+    pub info_cache: parking_lot::Mutex<InfoCache>,
+    pub all_ports: AllPorts,
     /// The file descriptors and memory that all clients together may use.
-    pub(crate) allowance: Arc<Allowance>,
-    pub(crate) links: super::links::Links,
+    pub allowance: Arc<Allowance>,
+    pub links: super::links::Links,
     /// Passes SHUTDOWN on to the process.
-    pub(crate) control: Control,
+    pub control: Control,
     /// The commit that the binary was built from.
-    pub(crate) commit: String,
+    pub commit: String,
     /// Whether the server has `restore-from`, and no cluster yet.
-    pub(crate) is_restoring: Flag,
+    pub is_restoring: Flag,
     /// The cluster is below the oldest served feature level.
-    pub(crate) awaits_level: Flag,
+    pub awaits_level: Flag,
     /// Whether a standby has replaced the cluster.
-    pub(crate) is_replaced: Flag,
+    pub is_replaced: Flag,
     /// Whether the server refuses to create a cluster beside another site.
-    pub(crate) is_blocked: Flag,
+    pub is_blocked: Flag,
     /// In a proxy: the `endpoint-topology` of its servers.
-    pub(crate) followed_topology: parking_lot::Mutex<kvorum_config::EndpointTopology>,
-    pub(crate) stalls: Arc<StallGuard>,
+    pub followed_topology: parking_lot::Mutex<kvorum_config::EndpointTopology>,
+    pub stalls: Arc<StallGuard>,
     /// Whether the server has disconnected its clients because of a partition that still lasts.
-    pub(crate) is_cut_off: Arc<Flag>,
-    pub(crate) notices: Notices,
-    pub(crate) standalone_uses: StandaloneUses,
+    pub is_cut_off: Arc<Flag>,
+    pub notices: Notices,
+    pub standalone_uses: StandaloneUses,
 }
 
 /// What the layers below the command handlers need from the command tables.
 #[derive(Debug)]
-pub(crate) struct CommandSet {
-    pub(crate) acl: Catalog,
-    pub(crate) stats: CommandIndex,
-    pub(crate) run_for_script: ScriptCall,
+pub struct CommandSet {
+    pub acl: Catalog,
+    pub stats: CommandIndex,
 }
 
 /// Runs a server command that a script calls, such as INFO, with the script's database and arguments.
@@ -89,8 +90,8 @@ type ScriptCall =
 
 /// The values in a server's configuration that apply to the whole cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct ClusterConfig {
-    pub(crate) values: ClusterValues,
-    pub(crate) password: Password,
-    pub(crate) users: Option<AclFile>,
+pub struct ClusterConfig {
+    pub values: ClusterValues,
+    pub password: Password,
+    pub users: Option<AclFile>,
 }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 pub struct Control(Arc<watch::Sender<State>>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
+pub enum State {
     Serving,
     /// A client asked for a shutdown and can still cancel it.
     Asked,
@@ -32,7 +32,7 @@ impl Default for Control {
 
 impl Control {
     /// A client asks for a shutdown.
-    pub(crate) fn ask(&self, is_urgent: bool) {
+    pub fn ask(&self, is_urgent: bool) {
         self.0.send_if_modified(|state| {
             let news = *state == State::Serving || is_urgent && *state == State::Asked;
             if news {
@@ -43,7 +43,7 @@ impl Control {
     }
 
     /// A client cancels the shutdown; `false` when there is none, or when it is too late.
-    pub(crate) fn withdraw(&self) -> bool {
+    pub fn withdraw(&self) -> bool {
         self.0.send_if_modified(|state| {
             let asked = state.is_asked();
             if asked {
@@ -53,13 +53,13 @@ impl Control {
         })
     }
 
-    #[cfg(test)]
-    pub(crate) fn is_asked(&self) -> bool {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn is_asked(&self) -> bool {
         self.0.borrow().is_asked()
     }
 
     /// Whether a shutdown should wait for these open connections. The one that sent SHUTDOWN does not count.
-    pub(crate) fn waits_for(&self, connections: u64) -> bool {
+    pub fn waits_for(&self, connections: u64) -> bool {
         let state = *self.0.borrow();
         match state {
             State::Serving => connections > 0,

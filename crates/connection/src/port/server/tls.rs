@@ -71,23 +71,23 @@ pub struct CertificateGap {
 }
 
 impl TlsStatus {
-    pub(crate) fn add(&mut self, side: TlsSide, certificates: Option<Vec<CertificateStatus>>) {
+    pub fn add(&mut self, side: TlsSide, certificates: Option<Vec<CertificateStatus>>) {
         self.certificates.extend(certificates.into_iter().flatten().map(|certificate| (side, certificate)));
     }
 }
 
 /// The server's end of TLS for the clients of all its ports.
 #[derive(Debug)]
-pub(crate) struct ClientTls {
+pub struct ClientTls {
     settings: Arc<Settings>,
     /// `None` until TLS was on.
     acceptor: RwLock<Option<Acceptor>>,
     /// Held while the settings change or the files are read.
     loading: Mutex<()>,
     /// Handshakes that succeeded.
-    pub(crate) handshakes: AtomicU64,
+    pub handshakes: AtomicU64,
     /// Handshakes that failed, and connections without TLS where it is required.
-    pub(crate) refusals: AtomicU64,
+    pub refusals: AtomicU64,
     warned: Mutex<Option<Instant>>,
     /// See [`TlsStatus::reload_errors`].
     pub(crate) reload_errors: Mutex<BTreeMap<TlsSide, String>>,
@@ -96,7 +96,7 @@ pub(crate) struct ClientTls {
 }
 
 impl ClientTls {
-    pub(crate) fn new(settings: Arc<Settings>) -> ClientTls {
+    pub fn new(settings: Arc<Settings>) -> ClientTls {
         ClientTls {
             settings,
             acceptor: RwLock::default(),
@@ -110,12 +110,12 @@ impl ClientTls {
     }
 
     /// Changes these TLS settings and reloads the files. On an error, nothing has changed.
-    pub(crate) fn reconfigure(&self, values: &[(&str, &[u8])]) -> Result<(), String> {
+    pub fn reconfigure(&self, values: &[(&str, &[u8])]) -> Result<(), String> {
         let _exclusive = self.loading.lock();
         self.settings.change_tls(values, &|acceptor| *self.acceptor.write() = Some(acceptor))
     }
 
-    pub(crate) fn status(&self, peers: Option<&PeerTls>) -> TlsStatus {
+    pub fn status(&self, peers: Option<&PeerTls>) -> TlsStatus {
         let now = SystemTime::now();
         let mut status = TlsStatus {
             gaps: Vec::new(),
@@ -173,7 +173,7 @@ fn need_line(side: TlsSide, need: &CertificateNeed) -> String {
 }
 
 /// The stream of an accepted connection, or `None` when it is refused or closed. `refusal` is sent to a client that lacks TLS.
-pub(crate) async fn negotiate(mut tcp: TcpStream, state: &ClientTls, refusal: &[u8]) -> Option<Stream> {
+pub async fn negotiate(mut tcp: TcpStream, state: &ClientTls, refusal: &[u8]) -> Option<Stream> {
     let mode = state.settings.tls.get();
     if mode == TlsMode::Off {
         return Some(Stream::plain(tcp));

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 #[derive(Debug, Default)]
-pub(crate) struct HotKeys {
+pub struct HotKeys {
     /// Lets commands skip the lock.
     is_active: AtomicBool,
     profile: Mutex<Option<KeyProfile>>,
@@ -23,7 +23,7 @@ impl HotKeys {
     }
 
     /// Gives access to the profile, after stopping it if its duration is over.
-    pub(crate) fn with<T>(&self, access: impl FnOnce(&mut Option<KeyProfile>) -> T) -> T {
+    pub fn with<T>(&self, access: impl FnOnce(&mut Option<KeyProfile>) -> T) -> T {
         let mut profile = self.profile.lock();
         if let Some(profile) = profile.as_mut().filter(|it| it.started.elapsed() >= it.options.duration) {
             profile.stop();
@@ -49,35 +49,35 @@ impl HotKeys {
 
 /// The arguments of HOTKEYS START.
 #[derive(Debug)]
-pub(crate) struct ProfileOptions {
-    pub(crate) ranks_time: bool,
-    pub(crate) ranks_bytes: bool,
-    pub(crate) count: usize,
-    pub(crate) duration: Duration,
+pub struct ProfileOptions {
+    pub ranks_time: bool,
+    pub ranks_bytes: bool,
+    pub count: usize,
+    pub duration: Duration,
     /// One in this many commands is ranked.
-    pub(crate) sample_ratio: u64,
-    pub(crate) slots: Option<SlotSet>,
+    pub sample_ratio: u64,
+    pub slots: Option<SlotSet>,
 }
 
 #[derive(Debug)]
-pub(crate) struct KeyProfile {
-    pub(crate) options: ProfileOptions,
-    pub(crate) started_unix: Duration,
+pub struct KeyProfile {
+    pub options: ProfileOptions,
+    pub started_unix: Duration,
     started: Instant,
     cpu_at_start: CpuUsage,
     /// The final value of [`KeyProfile::elapsed`].
     stopped: Option<(Duration, CpuUsage)>,
-    pub(crate) all: CommandCost,
-    pub(crate) in_selected_slots: CommandCost,
-    pub(crate) sampled: CommandCost,
-    pub(crate) by_nanos: KeyRanking,
-    pub(crate) by_bytes: KeyRanking,
+    pub all: CommandCost,
+    pub in_selected_slots: CommandCost,
+    pub sampled: CommandCost,
+    pub by_nanos: KeyRanking,
+    pub by_bytes: KeyRanking,
     /// Time spent on profiling.
-    pub(crate) overhead: Duration,
+    pub overhead: Duration,
 }
 
 impl KeyProfile {
-    pub(crate) fn start(options: ProfileOptions) -> KeyProfile {
+    pub fn start(options: ProfileOptions) -> KeyProfile {
         KeyProfile {
             options,
             started_unix: UNIX_EPOCH.elapsed().unwrap_or_default(),
@@ -93,16 +93,16 @@ impl KeyProfile {
         }
     }
 
-    pub(crate) fn is_active(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.stopped.is_none()
     }
 
-    pub(crate) fn stop(&mut self) {
+    pub fn stop(&mut self) {
         self.stopped = Some(self.elapsed());
     }
 
     /// The time that the profile covers, and the CPU time of the process during it.
-    pub(crate) fn elapsed(&self) -> (Duration, CpuUsage) {
+    pub fn elapsed(&self) -> (Duration, CpuUsage) {
         self.stopped.unwrap_or_else(|| {
             let now = process_usage();
             let user = now.user.saturating_sub(self.cpu_at_start.user);

@@ -2,7 +2,7 @@
 //!
 //! Both are off by default, because they read the clock and take a lock for every command.
 
-pub(crate) mod hot_keys;
+pub mod hot_keys;
 mod ranking;
 
 use self::hot_keys::HotKeys;
@@ -16,14 +16,14 @@ use std::time::Duration;
 
 /// What one or more commands have used.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct CommandCost {
-    pub(crate) time: Duration,
-    pub(crate) request_bytes: u64,
-    pub(crate) reply_bytes: u64,
+pub struct CommandCost {
+    pub time: Duration,
+    pub request_bytes: u64,
+    pub reply_bytes: u64,
 }
 
 impl CommandCost {
-    pub(crate) fn of(args: Args<'_>, time: Duration, reply_bytes: usize) -> CommandCost {
+    pub fn of(args: Args<'_>, time: Duration, reply_bytes: usize) -> CommandCost {
         let header = |length: usize| length.max(1).ilog10() as usize + "$0\r\n".len();
         let arguments: usize = args.iter().map(|arg| header(arg.len()) + arg.len() + "\r\n".len()).sum();
         CommandCost {
@@ -33,11 +33,11 @@ impl CommandCost {
         }
     }
 
-    pub(crate) fn micros(self) -> u64 {
+    pub fn micros(self) -> u64 {
         self.time.as_micros() as u64
     }
 
-    pub(crate) fn bytes(self) -> u64 {
+    pub fn bytes(self) -> u64 {
         self.request_bytes + self.reply_bytes
     }
 }
@@ -52,8 +52,8 @@ impl AddAssign for CommandCost {
 
 /// The costs of the commands that a port's replica has run for clients.
 #[derive(Debug, Default)]
-pub(crate) struct PortCosts {
-    pub(crate) hot_keys: HotKeys,
+pub struct PortCosts {
+    pub hot_keys: HotKeys,
     slots: Mutex<BTreeMap<Slot, CommandCost>>,
 }
 
@@ -63,7 +63,7 @@ impl PortCosts {
     }
 
     /// The commands of a pinned database count under its home slot.
-    pub(crate) fn record(
+    pub fn record(
         &self,
         metrics: SlotMetrics,
         db: u16,
@@ -79,12 +79,12 @@ impl PortCosts {
         self.hot_keys.record(slot, command, args, cost);
     }
 
-    pub(crate) fn of_slots(&self, slots: &SlotSet) -> Vec<CommandCost> {
+    pub fn of_slots(&self, slots: &SlotSet) -> Vec<CommandCost> {
         let costs = self.slots.lock();
         slots.iter().map(|slot| costs.get(&slot).copied().unwrap_or_default()).collect()
     }
 
-    pub(crate) fn reset_slots(&self) {
+    pub fn reset_slots(&self) {
         self.slots.lock().clear();
     }
 }

@@ -8,7 +8,7 @@ const MAX_COUNTERS: usize = 2048;
 const MAX_KEY_BYTES: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(crate) struct KeyRanking {
+pub struct KeyRanking {
     counters: HashMap<Box<[u8]>, Counter>,
     /// No key without a counter has had more weight.
     floor: u64,
@@ -38,7 +38,7 @@ impl KeyRanking {
     }
 
     /// The heaviest keys first, each with the weight that it certainly has.
-    pub(crate) fn top(&self, count: usize) -> Vec<(&[u8], u64)> {
+    pub fn top(&self, count: usize) -> Vec<(&[u8], u64)> {
         let mut keys: Vec<_> = self.counters.iter().map(|(key, counter)| (&**key, counter.least)).collect();
         keys.sort_unstable_by_key(|&(key, weight)| (Reverse(weight), key));
         keys.truncate(count);

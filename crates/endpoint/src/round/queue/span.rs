@@ -158,7 +158,9 @@ impl Queue {
     /// Notes the scripts of a settled batch that have not needed the coordinator.
     pub(super) fn record_stays(&self, ticket: &Ticket, len: usize) {
         let has_stayed = |index: &usize| {
-            !ticket.target.is_coordinator
+            // A script that needs no wave is trusted already.
+            self.parts[*index].needs_wave
+                && !ticket.target.is_coordinator
                 && matches!(&self.parts[*index].state, State::Done(reply) if !reply.is_error())
         };
         let stayed = (0..len).map(|position| ticket.part(position)).filter(has_stayed);

@@ -1,110 +1,39 @@
 //! ACL: users and their rights.
 
-use crate::acl::file::AclFile;
-use crate::acl::{self, DEFAULT, User, UserMap};
-use crate::client::Client;
-use crate::client::auth::change::{self, UserStore};
-use crate::client::auth::{Author, offer};
 use crate::command::endpoint::leaders;
 use crate::command::endpoint::servers::{self, Broadcast, Ports};
-use crate::command::{
-    Answer, Call, DONE, DeferredReply, at_once, help, in_order, integer, lookup, reply, serve, table,
-};
-use crate::port::{PortContext, ServerContext};
-use crate::route::CLUSTER_DOWN;
+use crate::command::handlers::{Handlers, handle};
+use crate::users::offer;
 use kvorum_cluster::Mode;
 use kvorum_config::replace_file;
-use kvorum_keyspace::{Command, Error, Run, Sink};
-use ring::rand::{SecureRandom, SystemRandom};
+use kvorum_connection::acl::file::AclFile;
+use kvorum_connection::acl::{self, DEFAULT, User, UserMap};
+use kvorum_connection::client::Client;
+use kvorum_connection::client::auth::Author;
+use kvorum_connection::client::auth::change::{self, UserStore};
+use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, integer, lookup, reply};
+use kvorum_connection::port::{PortContext, ServerContext};
+use kvorum_connection::route::CLUSTER_DOWN;
+use kvorum_keyspace::{Error, Sink};
 use std::sync::Arc;
 
-const ADMIN: &str = "admin noscript loading stale";
-const PLAIN: &str = "noscript loading stale";
-
-pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("acl", -2, Run::Container)
-    .about("server", "6.0.0", "Manages users and their permissions")
-    .subcommands(&[
-        serve("acl|deluser", -3, &in_order(deluser).on_server())
-            .flags("user_names")
-            .secret(|_, n| n >= 2)
-            .flags(ADMIN)
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .usage("username [username ...]")
-            .about("server", "6.0.0", "Removes users, and disconnects their clients"),
-        serve("acl|load", 2, &in_order(load).at_endpoint(load_at_endpoint))
-            .flags(ADMIN)
-            .flags("callable")
-            .about("server", "6.0.0", "Replaces the cluster's users with those in aclfile"),
-        serve("acl|save", 2, &in_order(save).at_endpoint(save_at_endpoint))
-            .flags(ADMIN)
-            .flags("callable")
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .about("server", "6.0.0", "Writes the users to aclfile"),
-        serve("acl|help", 2, &at_once(help)).flags("loading stale").about(
-            "server",
-            "6.0.0",
-            "Describes the subcommands",
-        ),
-        serve("acl|list", 2, &at_once(list).on_server()).flags("inspects").flags(ADMIN).about(
-            "server",
-            "6.0.0",
-            "Lists all users with their rules",
-        ),
-        serve("acl|users", 2, &at_once(users).on_server()).flags("inspects").flags(ADMIN).about(
-            "server",
-            "6.0.0",
-            "Lists the user names",
-        ),
-        serve("acl|setuser", -3, &in_order(setuser).on_server())
-            .flags("user_rules")
-            .secret(|_, n| n >= 2)
-            .flags(ADMIN)
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .usage("username [rule [rule ...]]")
-            .about("server", "6.0.0", "Creates or changes a user"),
-        serve("acl|whoami", 2, &at_once(whoami)).flags(PLAIN).about(
-            "server",
-            "6.0.0",
-            "Returns the connection's user name",
-        ),
-        serve("acl|getuser", 3, &at_once(getuser).on_server())
-            .flags("inspects")
-            .secret(|_, n| n >= 2)
-            .flags(ADMIN)
-            .usage("username")
-            .about("server", "6.0.0", "Returns a user's permissions"),
-        serve("acl|cat", -2, &at_once(cat)).flags(PLAIN).usage("[categoryname]").about(
-            "server",
-            "6.0.0",
-            "Lists ACL categories, or the commands in one",
-        ),
-        serve("acl|dryrun", -4, &at_once(dryrun).on_server())
-            .flags("inspects")
-            .flags(ADMIN)
-            .usage("username command [arg [arg ...]]")
-            .about("server", "7.0.0", "Checks whether a user may run a command"),
-        serve("acl|genpass", -2, &at_once(genpass)).flags(PLAIN).usage("[bits:integer]").about(
-            "server",
-            "6.0.0",
-            "Generates a random password",
-        ),
-        serve("acl|log", -2, &in_order(log).on_servers(Ports::Endpoint, merged_log))
-            .flags("inspects")
-            .flags(ADMIN)
-            .usage("[count | RESET]")
-            .about("server", "6.0.0", "Lists denied commands and failed logins"),
-    ])];
+pub(in crate::command) static HANDLERS: &[Handlers] = &[
+    handle("acl|deluser", deluser),
+    handle("acl|load", load).at_endpoint(load_at_endpoint),
+    handle("acl|save", save).at_endpoint(save_at_endpoint),
+    handle("acl|list", list),
+    handle("acl|users", users),
+    handle("acl|setuser", setuser),
+    handle("acl|getuser", getuser),
+    handle("acl|dryrun", dryrun),
+    handle("acl|log", log).on_servers(Ports::Endpoint, merged_log),
+];
 
 const NO_FILE: Error = Error::new(
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER \
      command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users \
      in the Redis configuration.",
 );
-
-fn whoami(Call { session, out, .. }: Call<'_>) -> Answer {
-    out.bulk(session.client.login().name());
-    DONE
-}
 
 fn users(Call { context, out, .. }: Call<'_>) -> Answer {
     let users = context.port.server.users.all();
@@ -240,27 +169,6 @@ fn save(Call { session, context, .. }: Call<'_>) -> Answer {
     DeferredReply { confirms_author: false, ..saving }.answer()
 }
 
-fn cat(Call { args, out, .. }: Call<'_>) -> Answer {
-    let Some(category) = args.get(2) else {
-        let all = kvorum_keyspace::command::ACL_CATEGORIES;
-        out.array(all.len());
-        all.iter().for_each(|category| out.bulk(category.as_bytes()));
-        return DONE;
-    };
-    if args.len() > 3 {
-        return Err(Error::unknown_subcommand_or_arity("acl", args[1]));
-    }
-    let category = category.to_ascii_lowercase();
-    if !kvorum_keyspace::command::ACL_CATEGORIES.iter().any(|known| known.as_bytes() == category) {
-        return Err(Error::quoting("ERR Unknown category '", args[2], "'"));
-    }
-    let in_category = |row: &&Command| row.acl_categories().any(|own| own.as_bytes() == category);
-    let names: Vec<&str> = table().rows().filter(in_category).map(|row| row.name).collect();
-    out.array(names.len());
-    names.iter().for_each(|name| out.bulk(name.as_bytes()));
-    DONE
-}
-
 fn dryrun(Call { args, context, out, .. }: Call<'_>) -> Answer {
     let user = context
         .port
@@ -277,30 +185,6 @@ fn dryrun(Call { args, context, out, .. }: Call<'_>) -> Answer {
         Some((reason, object)) => out.bulk(&reason.describe(&user.name, object)),
         None => out.ok(),
     }
-    DONE
-}
-
-fn genpass(Call { session, args, out, .. }: Call<'_>) -> Answer {
-    const WRONG: Error = Error::new(
-        "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
-    );
-    let bits = match &args[2..] {
-        [] => 256,
-        [bits] => integer(bits)?,
-        _ => return Err(Error::unknown_subcommand_or_arity("acl", args[1])),
-    };
-    let bits = usize::try_from(bits).ok().filter(|bits| (1..=4096).contains(bits)).ok_or(WRONG)?;
-    if session.replies_are_logged {
-        return Err(Error::new(
-            "ERR ACL GENPASS is not allowed in a write transaction, because its reply would be stored",
-        ));
-    }
-    let mut random = vec![0; bits.div_ceil(8)];
-    SystemRandom::new()
-        .fill(&mut random)
-        .map_err(|_| Error::new("ERR The system's random number generator is unavailable"))?;
-    let digits = hex::encode(random);
-    out.bulk(&digits.as_bytes()[..bits.div_ceil(4)]);
     DONE
 }
 

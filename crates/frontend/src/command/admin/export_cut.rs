@@ -4,7 +4,9 @@
 //! - `join`, before each SYNC, confirms that the replica leads, and so has the effects of all earlier epochs.
 //! - `end`, once all copies have begun, resumes epochs. It fails if the pause has not lasted until then.
 
-use crate::command::{Answer, Call, DONE, DeferredReply, reply};
+use crate::backend::vacancy::OnServer;
+use kvorum_connection::command::admin::sync::ExportCut;
+use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, reply};
 use kvorum_keyspace::{Error, Sink};
 use kvorum_node::Shard;
 use std::time::Duration;
@@ -22,9 +24,6 @@ const FAILED: Error =
 
 /// Reports success. Dropping it reports failure.
 type Confirmation = oneshot::Sender<()>;
-
-/// A pause of epochs. Dropping it resumes them.
-pub(crate) struct ExportCut(oneshot::Sender<Confirmation>);
 
 pub(super) fn step(Call { session, context, out, .. }: Call<'_>, step: &[u8]) -> Answer {
     let (confirmation, confirmed) = oneshot::channel();

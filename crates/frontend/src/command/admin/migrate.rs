@@ -3,47 +3,38 @@
 //! Redis serves nobody meanwhile. Here other clients go on, so a key is removed only if it has not changed since it was read. A key that has
 //! changed is sent again. So no write is lost, and after any error a key is here, or there, or in both places.
 
-use crate::command::endpoint::{leaders, pinned_slot};
-use crate::command::{Answer, Call, DeferredReply, in_order, integer, lookup, reply, serve};
-use crate::port::backend::{Failure, own};
-use crate::port::outcome::BatchOutcome;
-use crate::route::{self, Decision, Destination};
+use crate::backend::node::failure_of;
+use crate::backend::vacancy::OnServer;
+use crate::command::endpoint::leaders;
+use crate::command::handlers::{Handlers, handle};
 use bytes::Bytes;
 use kvorum_cluster::ExpectedRole;
+use kvorum_connection::command::admin::migrate::{keys, keys_option, options};
+use kvorum_connection::command::endpoint::pinned_slot;
+use kvorum_connection::command::{Answer, Call, DeferredReply, integer, lookup, reply};
+use kvorum_connection::port::backend::{Failure, own};
+use kvorum_connection::port::outcome::BatchOutcome;
+use kvorum_connection::route::{self, Decision, Destination};
 use kvorum_keyspace::command::transaction::Transaction;
-use kvorum_keyspace::command::{Begin, Find, KeySpec, key};
-use kvorum_keyspace::{Args, Command, Error, Sink, Watched, fallback_payload};
-use kvorum_node::{Batch, Shard};
+use kvorum_keyspace::{Command, Error, Sink, Watched, fallback_payload};
+use kvorum_node::Shard;
+use kvorum_replica::Batch;
 use kvorum_resp::Protocol;
 use kvorum_resp::client::{Client, ClientLimits, Reply, ReplyHeader};
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[serve("migrate", -6, &in_order(migrate).using_keys().at_endpoint(leaders::database_owner))
-    .flags("write movablekeys callable")
-    .keys(&[
-        key(3, "RW access delete"),
-        KeySpec {
-            begin: Begin::Keyword { word: "KEYS", from: -2 },
-            find: Find::Range { last: -1, step: 1, limit: 0 },
-            access: "RW access delete incomplete",
-        },
-    ])
-    .keys_by(keys)
-    .categories("keyspace dangerous")
-    .tips("nondeterministic_output")
-    .secret(is_secret)
-    .usage("host port key destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]]")
-    .about("generic", "2.6.0", "Moves keys to another server")];
+pub(in crate::command) static HANDLERS: &[Handlers] =
+    &[handle("migrate", migrate).at_endpoint(leaders::database_owner)];
 
 /// How often a key is sent that changes each time.
 const ATTEMPTS: usize = 5;
 
 /// Most bytes of the dumps that are held at a time, unless one key has more.
 const GROUP_BYTES: usize = 4 << 20;
+
 /// Most keys that are sent before their replies are read.
 const GROUP_KEYS: usize = 256;
 
@@ -51,42 +42,16 @@ const GROUP_KEYS: usize = 256;
 const LINE_BYTES: usize = 4096;
 
 const NOT_CONNECTED: Error = Error::new("IOERR error or timeout connecting to the client");
+
 const NOT_WRITTEN: Error = Error::new("IOERR error or timeout writing to target instance");
+
 const NOT_READ: Error = Error::new("IOERR error or timeout reading to target instance");
+
 const CHANGING: Error =
     Error::new("ERR a key changes all the time, and stays here; the target has an earlier value of it");
 
 /// The ends of the errors with which RESTORE rejects a format.
 const FORMAT_ERRORS: [&[u8]; 2] = [b"version or checksum are wrong", b"Bad data format"];
-
-/// The options before KEYS, each with its values, as ranges of the arguments. The last one may reach beyond them.
-fn options<'a>(args: Args<'a>) -> impl Iterator<Item = Range<usize>> + 'a {
-    let option = move |at: usize| match args.get(at)?.to_ascii_lowercase().as_slice() {
-        b"keys" => None,
-        b"auth" => Some(at..at + 2),
-        b"auth2" => Some(at..at + 3),
-        _ => Some(at..at + 1),
-    };
-    std::iter::successors(option(6), move |last| option(last.end))
-}
-
-/// The index of the word KEYS.
-fn keys_option(args: Args<'_>) -> Option<usize> {
-    Some(options(args).last().map_or(6, |last| last.end)).filter(|at| *at < args.len())
-}
-
-fn keys(args: Args<'_>) -> Range<usize> {
-    match keys_option(args) {
-        _ if args.len() < 4 => 0..0,
-        None => 3..4,
-        Some(at) if args[3].is_empty() => at + 1..args.len(),
-        Some(_) => 0..0,
-    }
-}
-
-fn is_secret(args: Args<'_>, index: usize) -> bool {
-    options(args).any(|option| option.start < index && index < option.end)
-}
 
 /// A parsed command.
 struct Migration {
@@ -279,7 +244,7 @@ impl Migration {
             batch.push(command, self.db, &args);
         }
         let outcome = self.shard.submit(batch, Box::new(BatchOutcome::new(Protocol::Resp2))).await;
-        let replies = local_replies(outcome.map(own).map_err(|error| match Failure::from(error) {
+        let replies = local_replies(outcome.map(own).map_err(|error| match failure_of(error) {
             Failure::NotRun | Failure::CrossSlot(_) => Error::new(route::CLUSTER_DOWN),
             Failure::Refused(text) => Error::owned(text.into_owned()),
             // The target has the keys, so no error of this step is definite.
@@ -325,22 +290,4 @@ fn request(Dumped { watched, value }: &Dumped, replaces: bool) -> Vec<Bytes> {
         .into_iter()
         .chain(replaces.then(|| "REPLACE".into()))
         .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_password_is_hidden_and_is_no_option() {
-        let found = |line: &str| {
-            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            (keys(&args), (0..args.len()).filter(|index| is_secret(&args, *index)).collect::<Vec<_>>())
-        };
-        assert_eq!(found("MIGRATE h 1 k 0 9 COPY"), (3..4, vec![]));
-        assert_eq!(found("MIGRATE h 1 k 0 9 AUTH keys"), (3..4, vec![7]));
-        assert_eq!(found("MIGRATE h 1  0 9 AUTH2 u keys KEYS a keys auth b"), (10..14, vec![7, 8]));
-        assert_eq!(found("MIGRATE h 1 k 0 9 KEYS a").0, 0..0);
-        assert_eq!(found("MIGRATE h").0, 0..0);
-    }
 }

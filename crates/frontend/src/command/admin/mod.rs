@@ -1,10 +1,9 @@
-//! Commands that configure, save, copy or stop a server.
+//! Commands that administer a server: users, settings, persistence and export.
 
-pub(super) mod acl;
-pub(super) mod config;
-pub(super) mod export_cut;
-pub(super) mod migrate;
-pub(super) mod modules;
-pub(super) mod persistence;
-pub(super) mod server;
-pub(super) mod sync;
+pub(crate) mod acl;
+pub(crate) mod config;
+pub(crate) mod export;
+pub(crate) mod export_cut;
+pub(crate) mod migrate;
+pub(crate) mod persistence;
+pub(crate) mod server;

@@ -2,40 +2,23 @@
 //! says. These commands write a snapshot of the shard behind the port, after which the older part of the log can be removed.
 
 use crate::command::endpoint::leaders;
-use crate::command::{Answer, Call, DONE, DeferredReply, in_order, reply, serve};
-use crate::port::PortContext;
-use kvorum_keyspace::{Args, Command, Error, Sink};
+use crate::command::handlers::{Handlers, handle};
+use kvorum_connection::command::admin::persistence::{
+    IN_PROGRESS, REWRITE_SCHEDULED, SAVE_SCHEDULED, has_schedule_option,
+};
+use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, reply};
+use kvorum_connection::port::PortContext;
+use kvorum_keyspace::{Error, Sink};
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 use tracing::warn;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[
-    serve("lastsave", 1, &in_order(lastsave).at_endpoint(leaders::minimum))
-        .flags("loading stale fast callable")
-        .categories("admin dangerous")
-        .tips("nondeterministic_output")
-        .about("server", "1.0.0", "Returns the time of the last snapshot"),
-    serve("save", 1, &in_order(save).at_endpoint(leaders::all))
-        .flags("admin noscript no_async_loading no_multi callable")
-        .about("server", "1.0.0", "Writes a snapshot"),
-    serve("bgsave", -1, &in_order(bgsave).scheduled_by(schedule_bgsave).at_endpoint(leaders::all))
-        .flags("admin noscript no_async_loading callable")
-        .usage("[SCHEDULE]")
-        .about("server", "1.0.0", "Writes a snapshot in the background"),
-    serve(
-        "bgrewriteaof",
-        1,
-        &in_order(bgrewriteaof)
-            .scheduled_by(|call| schedule(call, REWRITE_SCHEDULED))
-            .at_endpoint(leaders::all),
-    )
-    .flags("admin noscript no_async_loading callable")
-    .about("server", "1.0.0", "Compacts the log in the background"),
+pub(in crate::command) static HANDLERS: &[Handlers] = &[
+    handle("lastsave", lastsave).at_endpoint(leaders::minimum),
+    handle("save", save).at_endpoint(leaders::all),
+    handle("bgsave", bgsave).at_endpoint(leaders::all),
+    handle("bgrewriteaof", bgrewriteaof).at_endpoint(leaders::all),
 ];
-
-const IN_PROGRESS: Error = Error::new("ERR Background save already in progress");
-const SAVE_SCHEDULED: &str = "Background saving scheduled";
-const REWRITE_SCHEDULED: &str = "Background append only file rewriting scheduled";
 
 /// LASTSAVE: when the last snapshot was finished.
 fn lastsave(Call { context, out, .. }: Call<'_>) -> Answer {
@@ -120,30 +103,6 @@ fn bgsave(Call { args, context, out, .. }: Call<'_>) -> Answer {
     }
     snapshot(context);
     out.simple("Background saving started");
-    DONE
-}
-
-fn has_schedule_option(args: Args<'_>) -> Result<bool, Error> {
-    match &args[1..] {
-        [] => Ok(false),
-        [option] if option.eq_ignore_ascii_case(b"schedule") => Ok(true),
-        _ => Err(Error::SYNTAX),
-    }
-}
-
-fn schedule_bgsave(call: Call<'_>) -> Answer {
-    if !has_schedule_option(call.args)? && call.context.port.saves.running().is_some() {
-        return Err(IN_PROGRESS);
-    }
-    schedule(call, SAVE_SCHEDULED)
-}
-
-/// Starts the save after the transaction, so that the snapshot has its writes.
-fn schedule(Call { session, command, out, .. }: Call<'_>, status: &str) -> Answer {
-    if let Some(checkpoint) = &mut session.checkpoint {
-        checkpoint.save = Some(command);
-    }
-    out.simple(status);
     DONE
 }
 

@@ -1,11 +1,11 @@
 //! CLIENT LIST, KILL and UNBLOCK: about the clients of a data port, or those of all endpoints and proxies.
 
-use crate::client::auth::Users;
-use crate::client::query::{ClientAction, ClientFilter, ClientLines, ClientQuery, ClientType};
-use crate::client::{Client, Unblock};
-use crate::command::{Answer, Call, DONE, DeferredReply, Next, integer, reply};
-use crate::port::presence::query_clients;
-use crate::stats::clock;
+use kvorum_connection::client::auth::Users;
+use kvorum_connection::client::query::{ClientAction, ClientFilter, ClientLines, ClientQuery, ClientType};
+use kvorum_connection::client::{Client, Unblock};
+use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, Next, integer, reply};
+use kvorum_connection::port::presence::query_clients;
+use kvorum_connection::stats::clock;
 use kvorum_keyspace::{Args, Error, Sink};
 use kvorum_resp::RespSink;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ const NO_SUCH_CLIENT: Error = Error::new("ERR No such client");
 
 /// Whether the command covers the cluster.
 fn spans_servers(call: &Call<'_>) -> bool {
-    call.session.role.sees_all_clients()
+    call.session.reach.sees_all_clients()
 }
 
 fn in_cluster(

@@ -4,20 +4,17 @@
 //! it does not. Raft transfers the leadership, so no acknowledged write is lost. The options by which Redis accepts
 //! losses (FORCE, TAKEOVER) therefore change nothing.
 
-use super::replication::others;
-use crate::client::Client;
-use crate::client::auth::Author;
-use crate::command::{Answer, Call, DeferredReply, in_order, integer, reply, serve};
-use crate::port::backend::Backend;
+use crate::command::handlers::{Handlers, handle};
 use kvorum_cluster::{Mode, ReplicaId};
-use kvorum_keyspace::{Command, Error, Sink};
-use kvorum_node::LeaderTransferError;
+use kvorum_connection::client::Client;
+use kvorum_connection::client::auth::Author;
+use kvorum_connection::command::cluster::replication::others;
+use kvorum_connection::command::{Answer, Call, DeferredReply, integer, reply};
+use kvorum_connection::port::backend::Backend;
+use kvorum_keyspace::{Error, Sink};
+use kvorum_replica::LeaderTransferError;
 
-pub(in crate::command) static COMMANDS: &[Command] =
-    &[serve("failover", -1, &in_order(failover).on_standalone_leader())
-        .flags("admin noscript stale callable")
-        .usage("[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]")
-        .about("server", "6.2.0", "Promotes a replica to master")];
+pub(in crate::command) static HANDLERS: &[Handlers] = &[handle("failover", failover).on_standalone_leader()];
 
 /// The command that asked for a leader transfer; its error texts depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,7 +46,9 @@ impl Asked {
 }
 
 const NOT_ON_A_REPLICA: &str = "FAILOVER is not valid when server is a replica.";
+
 const NO_REPLICAS: &str = "FAILOVER requires connected replicas.";
+
 const MASTER_DOWN: &str = "Master is down or failed, its replicas elect a new one automatically";
 
 fn failover(Call { session, args, context, .. }: Call<'_>) -> Answer {

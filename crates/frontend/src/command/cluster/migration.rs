@@ -4,8 +4,8 @@
 //! IMPORT returns stands for all parts, which have consecutive numbers.
 
 use super::slots::{Here, format_ranges, master_id, slot};
-use crate::command::{Answer, Call, DONE, DeferredReply, reply};
 use kvorum_cluster::{MoveEnd, SlotSet, Transfer};
+use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, reply};
 use kvorum_keyspace::{Args, Error, Sink};
 use kvorum_node::{MigrationStats, Reshard};
 use std::collections::BTreeSet;

@@ -2,14 +2,17 @@
 //!
 //! Contract: the reply covers each slot exactly once, or is an error. Each leader reads linearizably, but the shards do not read at one moment.
 
-use crate::command::{Answer, Call, DeferredReply, Reply, reply};
-use crate::route::CLUSTER_DOWN;
+use crate::backend::vacancy::OnServer;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use kvorum_cluster::ShardId;
+use kvorum_connection::command::{Answer, Call, DeferredReply, Reply, reply};
+use kvorum_connection::route::CLUSTER_DOWN;
 use kvorum_keyspace::command::series::{self, MAX_REPLY_BYTES, Search, TOO_LARGE};
 use kvorum_keyspace::{ArgVec, Error, Sink};
-use kvorum_node::{Batch, ForwardError, ForwardedClient, Node, Reservation};
+use kvorum_memory::Reservation;
+use kvorum_node::{ForwardError, ForwardedClient, Node};
+use kvorum_replica::Batch;
 use kvorum_resp::RespSink;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -39,7 +42,7 @@ struct Gathering {
 }
 
 pub(in crate::command) fn in_all_shards(Call { session, args, context, .. }: Call<'_>) -> Answer {
-    let node = context.node.cloned().ok_or(Error::new(CLUSTER_DOWN))?;
+    let node = context.node().cloned().ok_or(Error::new(CLUSTER_DOWN))?;
     let level = node.views().borrow().as_ref().ok_or(Error::new(CLUSTER_DOWN))?.topology.level;
     Search::parse(args, level)?;
     let (allowance, client) = (&context.port.server.allowance, &session.client);

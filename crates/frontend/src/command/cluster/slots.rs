@@ -4,11 +4,12 @@
 //! SETSLOT NODE makes the whole move. No slot is ever open, so a tool that is interrupted leaves nothing to fix.
 //! See `adaptations::WHOLE_SLOT_MIGRATION`.
 
-use crate::command::{Answer, Call, DONE, DeferredReply, integer, reply};
-use crate::port::PortContext;
-use crate::stats::costs::CommandCost;
+use crate::backend::vacancy::OnServer;
 use kvorum_cluster::{MoveEnd, NodeId, ShardId, SlotSet, Topology, Transfer, View};
 use kvorum_config::SlotMetrics;
+use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, integer, reply};
+use kvorum_connection::port::PortContext;
+use kvorum_connection::stats::costs::CommandCost;
 use kvorum_keyspace::{Args, Error, Sink, Slot};
 use kvorum_node::{Load, Node, Reshard};
 use std::sync::Arc;
@@ -31,7 +32,7 @@ impl Here {
         let replica = context.replica.ok_or(DOWN)?;
         let view = replica.view();
         let shard = view.topology.replica(replica.id()).ok_or(DOWN)?.0.id;
-        Ok(Here { node: context.node.cloned().ok_or(DOWN)?, view, shard })
+        Ok(Here { node: context.node().cloned().ok_or(DOWN)?, view, shard })
     }
 
     /// The shard of any of its replicas.

@@ -1,7 +1,8 @@
 //! The fields of INFO that describe cross-slot requests.
 
-use crate::port::PortContext;
+use crate::backend::vacancy::OnServer;
 use kvorum_cluster::CrossSlot;
+use kvorum_connection::port::PortContext;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 

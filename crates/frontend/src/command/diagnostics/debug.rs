@@ -1,75 +1,26 @@
-//! DEBUG: subcommands for test suites. COMMAND does not show them. `enable-debug-command` decides which clients may use them.
+//! DEBUG: subcommands for test suites.
 
 use crate::command::admin::persistence;
-use crate::command::{Answer, Call, DONE, DeferredReply, Service, help, in_order, integer, reply};
-use crate::port::pause::{Held, Holder};
+use crate::command::handlers::{Handlers, handle};
 use kvorum_config::{RewriteScope, parse_bytes};
-use kvorum_keyspace::command::debug;
-use kvorum_keyspace::{Command, Error, Run, Sink};
+use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, integer, reply};
+use kvorum_connection::port::pause::{Held, Holder};
+use kvorum_keyspace::{Error, Sink};
 use kvorum_resp::Protocol;
 use std::time::Duration;
 use tracing::info;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("debug", -2, Run::Container)
-    .flags("admin noscript loading stale protected callable")
-    .about("server", "1.0.0", "Provides tools for test suites")
-    .internal()
-    .opaque()
-    .subcommands(&[
-        debug::DIGEST,
-        debug::DIGEST_VALUE,
-        debug::OBJECT,
-        debug::POPULATE,
-        subcommand("debug|sleep", 3, &in_order(sleep).on_standalone_leader()).usage("seconds").about(
-            "server",
-            "1.0.0",
-            "Pauses this port",
-        ),
-        subcommand("debug|set-active-expire", 3, &in_order(set_active_expire).on_standalone_leader())
-            .usage("<0 | 1>")
-            .about("server", "1.0.0", "Turns background expiration on or off"),
-        subcommand("debug|reload", -2, &in_order(persistence::reload).on_standalone_leader())
-            .usage("[MERGE] [NOFLUSH] [NOSAVE]")
-            .about("server", "1.0.0", "Writes a snapshot without reloading the data"),
-        subcommand("debug|loadaof", -2, &in_order(persistence::save).on_standalone_leader()).about(
-            "server",
-            "1.0.0",
-            "Writes a snapshot",
-        ),
-        subcommand("debug|config-rewrite-force-all", 2, &in_order(rewrite).on_standalone_leader()).about(
-            "server",
-            "1.0.0",
-            "Writes all settings to the configuration file",
-        ),
-        subcommand("debug|error", 3, &in_order(error).on_server()).usage("text").about(
-            "server",
-            "1.0.0",
-            "Replies with the given error",
-        ),
-        subcommand("debug|log", 3, &in_order(log).on_standalone_leader()).usage("message").about(
-            "server",
-            "1.0.0",
-            "Writes a message to the server log",
-        ),
-        subcommand("debug|protocol", 3, &in_order(protocol).on_server()).usage("type").about(
-            "server",
-            "1.0.0",
-            "Replies with a sample of a RESP type, such as map or push",
-        ),
-        subcommand("debug|quicklist-packed-threshold", 3, &in_order(packed_threshold).on_server())
-            .usage("size")
-            .about("server", "1.0.0", "Has no effect"),
-        subcommand("debug|help", 2, &in_order(help)).about("server", "1.0.0", "Describes the subcommands"),
-    ])];
-
-const fn subcommand(name: &'static str, arity: i8, service: &'static Service) -> Command {
-    debug::subcommand(name, arity, Run::Server(service))
-}
-
-pub(crate) const NOT_ALLOWED: Error = Error::new(
-    "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local \
-     connection, otherwise you need to set this option in the configuration file, and then restart the server.",
-);
+pub(in crate::command) static HANDLERS: &[Handlers] = &[
+    handle("debug|sleep", sleep).on_standalone_leader(),
+    handle("debug|set-active-expire", set_active_expire).on_standalone_leader(),
+    handle("debug|reload", persistence::reload).on_standalone_leader(),
+    handle("debug|loadaof", persistence::save).on_standalone_leader(),
+    handle("debug|config-rewrite-force-all", rewrite).on_standalone_leader(),
+    handle("debug|error", error),
+    handle("debug|log", log).on_standalone_leader(),
+    handle("debug|protocol", protocol),
+    handle("debug|quicklist-packed-threshold", packed_threshold),
+];
 
 /// DEBUG SLEEP: stops the whole port, as in Redis, where the only thread sleeps.
 fn sleep(Call { args, context, .. }: Call<'_>) -> Answer {

@@ -1,36 +1,20 @@
 //! HOTKEYS: ranks the keys of this port by the execution time and the traffic of their commands.
 
 use crate::command::cluster::slots;
-use crate::command::{Answer, Call, DONE, help, in_order, integer, serve};
-use crate::port::PortContext;
-use crate::stats::costs::hot_keys::{KeyProfile, ProfileOptions};
+use crate::command::handlers::{Handlers, handle};
 use kvorum_cluster::{Mode, SlotSet};
-use kvorum_keyspace::{Args, Command, Error, Run, Sink};
+use kvorum_connection::command::{Answer, Call, DONE, integer};
+use kvorum_connection::port::PortContext;
+use kvorum_connection::stats::costs::hot_keys::{KeyProfile, ProfileOptions};
+use kvorum_keyspace::{Args, Error, Sink};
 use std::time::Duration;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("hotkeys", -2, Run::Container)
-    .flags("callable")
-    .about("server", "8.6.0", "Finds the keys that use the most CPU time or traffic")
-    .subcommands(&[
-        serve("hotkeys|start", -2, &in_order(start).on_standalone_leader())
-            .flags("admin noscript")
-            .tips("request_policy:special")
-            .usage("METRICS count [CPU] [NET] [COUNT k:integer] [DURATION seconds] [SAMPLE ratio:integer] [SLOTS count slot [slot ...]]")
-            .about("server", "8.6.0", "Starts profiling keys"),
-        serve("hotkeys|stop", 2, &in_order(stop).on_standalone_leader())
-            .flags("admin noscript")
-            .tips("request_policy:special")
-            .about("server", "8.6.0", "Stops profiling keys, and keeps the profile"),
-        serve("hotkeys|get", 2, &in_order(get).on_standalone_leader())
-            .flags("admin noscript inspects")
-            .tips("nondeterministic_output request_policy:special response_policy:special")
-            .about("server", "8.6.0", "Returns the key profile"),
-        serve("hotkeys|reset", 2, &in_order(reset).on_standalone_leader())
-            .flags("admin noscript")
-            .tips("request_policy:special")
-            .about("server", "8.6.0", "Discards a stopped key profile"),
-        serve("hotkeys|help", 2, &in_order(help)).flags("loading stale").about("server", "8.6.1", "Describes the subcommands"),
-    ])];
+pub(in crate::command) static HANDLERS: &[Handlers] = &[
+    handle("hotkeys|start", start).on_standalone_leader(),
+    handle("hotkeys|stop", stop).on_standalone_leader(),
+    handle("hotkeys|get", get).on_standalone_leader(),
+    handle("hotkeys|reset", reset).on_standalone_leader(),
+];
 
 fn start(Call { args, context, out, .. }: Call<'_>) -> Answer {
     let options = parse_options(&args[2..], context);

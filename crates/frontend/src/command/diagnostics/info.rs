@@ -4,34 +4,29 @@
 //! One port is one node, so clients, stats, keyspace, commandstats and the memory of the data belong to the port.
 //! Process id, resident memory and CPU time belong to the whole process, which all ports of a server share.
 
-use super::memory::{Memory, ratio};
-use crate::acl::Reason;
-use crate::client::pubsub::Kind;
-use crate::command::cluster::replication::others;
+use super::memory::ratio;
+use crate::backend::vacancy::OnServer;
+use crate::command::endpoint;
 use crate::command::endpoint::servers::Ports;
-use crate::command::endpoint::{self};
-use crate::command::{Answer, Call, DONE, Timing, serve, timed};
-use crate::port::backend::admin::RaftStatus;
-use crate::port::{Port, PortContext, REDIS_VERSION};
-use crate::route::addressing::Addressing;
-use crate::stats::clock::wall_time;
-use crate::stats::keyspace::{KeyspaceCounts, KeyspaceStats};
+use crate::command::handlers::{Handlers, handle};
 use kvorum_cluster::{Durability, MAX_MEMORY, Mode, ShownRole};
-use kvorum_keyspace::{Args, Command, KeySizeHistogram, Sink};
+use kvorum_connection::acl::Reason;
+use kvorum_connection::client::pubsub::Kind;
+use kvorum_connection::command::cluster::replication::others;
+use kvorum_connection::command::diagnostics::memory::Memory;
+use kvorum_connection::command::{Answer, Call, DONE};
+use kvorum_connection::port::backend::admin::RaftStatus;
+use kvorum_connection::port::{Port, PortContext, REDIS_VERSION};
+use kvorum_connection::route::addressing::Addressing;
+use kvorum_connection::stats::clock::wall_time;
+use kvorum_connection::stats::keyspace::{KeyspaceCounts, KeyspaceStats};
+use kvorum_keyspace::{Args, KeySizeHistogram, Sink};
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[serve(
-    "info",
-    -1,
-    &timed(info, timing).using_counters().in_parts(Ports::EndpointAndLeaders, part, endpoint::info::totals),
-)
-.flags("loading stale shows_role callable")
-.categories("dangerous")
-.tips("nondeterministic_output request_policy:all_shards response_policy:special")
-.usage("[section [section ...]]")
-.about("server", "1.0.0", "Reports server state and statistics")];
+pub(in crate::command) static HANDLERS: &[Handlers] =
+    &[handle("info", info).in_parts(Ports::EndpointAndLeaders, part, endpoint::info::totals)];
 
 /// Formats a section.
 type Section = fn(&Facts<'_>) -> String;
@@ -47,7 +42,7 @@ const SECTIONS: [(&str, bool, Section); 17] = [
     ("replication", true, replication),
     ("cpu", true, cpu),
     ("hotkeys", true, hotkeys),
-    ("modules", true, |_| crate::command::admin::modules::info_section()),
+    ("modules", true, |_| kvorum_connection::command::admin::modules::info_section()),
     ("commandstats", false, commandstats),
     ("errorstats", true, errorstats),
     ("latencystats", false, latencystats),
@@ -85,20 +80,13 @@ fn write_sections(args: Args<'_>, facts: &Facts<'_>, sections: &[(&str, bool, Se
     sections.join("\r\n")
 }
 
-/// What libraries need of the section `server`.
-fn public_server(facts: &Facts<'_>) -> String {
-    let version = REDIS_VERSION;
-    let run_id = &facts.context.port.run_id;
-    section("Server", &[("redis_version", &version), ("redis_mode", &facts.mode), ("run_id", run_id)])
-}
-
-/// INFO on the Sentinel port; `sentinel` holds the fields of the section of that name.
-pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, sentinel: &str) -> String {
+/// The sections that the Sentinel port shares with the data ports.
+pub(crate) fn of_sentinel(args: Args<'_>, port: &Port) -> String {
     /// In Redis's order; the section `sentinel` follows them.
     const SECTIONS: [(&str, bool, Section); 4] =
         [("server", true, server), ("clients", true, clients), ("stats", true, stats), ("cpu", true, cpu)];
     let facts = Facts {
-        context: PortContext { port, replica: None, node: None },
+        context: PortContext { port, replica: None },
         keyspace: KeyspaceStats::default(),
         databases: 0,
         counts: KeyspaceCounts::default(),
@@ -107,33 +95,7 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port, sentinel: &str) -> String
         names_raft: false,
         addressing: Addressing::Announced,
     };
-    const PUBLIC_SECTIONS: [(&str, bool, Section); 1] = [("server", true, public_server)];
-    let mut text =
-        write_sections(args, &facts, if port.role.is_public() { &PUBLIC_SECTIONS } else { &SECTIONS });
-    let asked = &args[1..];
-    let is_wanted = |arg: &&[u8]| {
-        ["sentinel", "all", "everything", "default"]
-            .iter()
-            .any(|name| arg.eq_ignore_ascii_case(name.as_bytes()))
-    };
-    if asked.is_empty() || asked.iter().any(is_wanted) {
-        if !text.is_empty() {
-            text.push_str("\r\n");
-        }
-        text.push_str("# Sentinel\r\n");
-        text.push_str(sentinel);
-    }
-    text
-}
-
-/// Libraries ask for these sections on the connections of their applications. The other sections count commands or their data.
-fn timing(args: Args<'_>) -> Timing {
-    let counts_nothing = |asked: &&[u8]| {
-        ["server", "replication", "cluster", "raft"]
-            .iter()
-            .any(|name| asked.eq_ignore_ascii_case(name.as_bytes()))
-    };
-    if args.len() > 1 && args[1..].iter().all(counts_nothing) { Timing::Observing } else { Timing::InOrder }
+    write_sections(args, &facts, &SECTIONS)
 }
 
 /// INFO [section …]
@@ -184,7 +146,7 @@ fn server(facts: &Facts<'_>) -> String {
     let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
     let file = port.settings.file.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
     let mode = facts.mode;
-    let clock_ahead_ms = facts.context.node.and_then(|node| node.clocks_ahead_ms().into_values().max());
+    let clock_ahead_ms = facts.context.node().and_then(|node| node.clocks_ahead_ms().into_values().max());
     section(
         "Server",
         &[
@@ -357,7 +319,7 @@ fn memory(facts: &Facts<'_>) -> String {
 }
 
 fn defrag_stats(facts: &Facts<'_>) -> kvorum_node::DefragStats {
-    facts.context.node.map(|node| node.defrag_stats()).unwrap_or_default()
+    facts.context.node().map(|node| node.defrag_stats()).unwrap_or_default()
 }
 
 fn persistence(facts: &Facts<'_>) -> String {
@@ -369,7 +331,7 @@ fn persistence(facts: &Facts<'_>) -> String {
     let name = durability.map(|durability| durability.to_string()).unwrap_or_default();
     let synced = !matches!(durability, Some(Durability::None));
     let status = |failed: bool| if failed { "err" } else { "ok" };
-    let snapshots = facts.context.replica.map(|replica| replica.admin().snapshots()).unwrap_or_default();
+    let snapshots = snapshots(facts.context);
     let (last, running) = (port.saves.last(), port.saves.running());
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs().cast_signed());
     // In this order, a rewrite that starts meanwhile shows in one of the two.
@@ -420,7 +382,7 @@ fn persistence(facts: &Facts<'_>) -> String {
             ("aof_delayed_fsync", &0),
             ("durability", &name),
             ("disk_full", &u8::from(facts.raft_status.disk_full)),
-            ("disk_free_bytes", &facts.context.node.and_then(|node| node.disk_free_bytes()).unwrap_or(0)),
+            ("disk_free_bytes", &facts.context.node().and_then(|node| node.disk_free_bytes()).unwrap_or(0)),
         ],
     )
 }
@@ -456,7 +418,7 @@ fn stats(facts: &Facts<'_>) -> String {
         .collect();
     let refused = refused.join(",");
     let [commands, input, output] = stats.rates();
-    let snapshots = facts.context.replica.map(|replica| replica.admin().snapshots()).unwrap_or_default();
+    let snapshots = snapshots(facts.context);
     let own_sizes = port.tracking.sizes();
     let proxied_sizes = port.clients.proxied_counts().tracking_sizes;
     let [tracked_keys, readers, prefixes] = std::array::from_fn(|n| own_sizes[n] + proxied_sizes[n] as usize);
@@ -541,7 +503,7 @@ fn stats(facts: &Facts<'_>) -> String {
             ("pubsub_messages_lost", &facts.raft_status.lost_publications),
             ("kvorum_message_gaps", &facts.context.port.server.channels.gaps.count()),
         ],
-    ) + &super::cross_slot::info_fields(facts.context)
+    ) + &crate::command::diagnostics::cross_slot::info_fields(facts.context)
 }
 
 fn replication(facts: &Facts<'_>) -> String {
@@ -558,7 +520,7 @@ fn replication(facts: &Facts<'_>) -> String {
     match role {
         _ if facts.context.port.shows_replacement() => {
             field("role", &"slave");
-            field("master_host", &crate::command::cluster::replication::UNKNOWN_MASTER);
+            field("master_host", &kvorum_connection::command::cluster::replication::UNKNOWN_MASTER);
             field("master_port", &0);
             field("master_link_status", &"down");
             field("slave_read_only", &1);
@@ -606,7 +568,7 @@ fn replication(facts: &Facts<'_>) -> String {
     field("master_repl_offset", &offset);
     field("second_repl_offset", &-1);
     // The Raft log serves as the backlog. Followers get purged entries as a snapshot.
-    let purged = facts.context.replica.and_then(|replica| replica.admin().snapshots().purged).unwrap_or(0);
+    let purged = snapshots(facts.context).purged.unwrap_or(0);
     field("repl_backlog_active", &u8::from(facts.context.replica.is_some()));
     field("repl_backlog_size", &raft_status.last.saturating_sub(purged));
     field("repl_backlog_first_byte_offset", &(purged + 1));
@@ -786,4 +748,8 @@ pub(in crate::command) fn human(bytes: u64) -> String {
         Some((size, unit)) => format!("{:.2}{unit}", bytes as f64 / *size as f64),
         None => format!("{bytes}B"),
     }
+}
+
+fn snapshots(context: PortContext<'_>) -> kvorum_node::SnapshotStats {
+    context.shard().map(|shard| shard.snapshot_stats()).unwrap_or_default()
 }

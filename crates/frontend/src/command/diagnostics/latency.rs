@@ -2,62 +2,29 @@
 
 use crate::command::endpoint::leaders;
 use crate::command::endpoint::servers::{Broadcast, Ports};
-use crate::command::{Answer, Call, DONE, help, in_order, serve, table};
-use crate::port::PortContext;
-use crate::stats::clock::wall_time;
-use crate::stats::latency::{COMMAND, FAST_COMMAND, WAL_SYNC};
-use kvorum_keyspace::{Command, Error, Run, Sink};
+use crate::command::handlers::{Handlers, handle};
+use kvorum_connection::command::{Answer, Call, DONE, table};
+use kvorum_connection::port::PortContext;
+use kvorum_connection::stats::clock::wall_time;
+use kvorum_connection::stats::latency::{COMMAND, FAST_COMMAND, WAL_SYNC};
+use kvorum_keyspace::{Command, Error, Sink};
 use kvorum_resp::client::Reply;
 use kvorum_resp::{Protocol, RespSink};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("latency", -2, Run::Container)
-    .flags("callable")
-    .about("server", "2.8.13", "Inspects latency spikes")
-    .subcommands(&[
-        serve("latency|doctor", 2, &in_order(doctor).at_endpoint(leaders::reports))
-            .flags("admin noscript loading stale inspects")
-            .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
-            .about("server", "2.8.13", "Diagnoses latency spikes"),
-        serve("latency|graph", 3, &in_order(graph).on_standalone_leader())
-            .flags("admin noscript loading stale inspects")
-            .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
-            .usage("event")
-            .about("server", "2.8.13", "Plots an event's latency spikes"),
-        serve(
-            "latency|histogram",
-            -2,
-            &in_order(histogram).using_counters().in_parts(
-                Ports::EndpointAndLeaders,
-                histogram_part,
-                merged_histogram,
-            ),
-        )
-        .flags("admin noscript loading stale inspects")
-        .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
-        .usage("[command [command ...]]")
-        .about("server", "7.0.0", "Returns command latency histograms"),
-        serve("latency|history", 3, &in_order(history).at_endpoint(leaders::spike_history))
-            .flags("admin noscript loading stale inspects")
-            .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
-            .usage("event")
-            .about("server", "2.8.13", "Lists an event's latency spikes"),
-        serve("latency|latest", 2, &in_order(latest).at_endpoint(leaders::latest_spikes))
-            .flags("admin noscript loading stale inspects")
-            .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
-            .about("server", "2.8.13", "Returns each event's latest latency spike"),
-        serve("latency|reset", -2, &in_order(reset).at_endpoint(leaders::maximum))
-            .flags("admin noscript loading stale")
-            .tips("request_policy:all_nodes response_policy:agg_sum")
-            .usage("[event [event ...]]")
-            .about("server", "2.8.13", "Clears recorded latency spikes"),
-        serve("latency|help", 2, &in_order(help)).flags("loading stale").about(
-            "server",
-            "2.8.13",
-            "Describes the subcommands",
-        ),
-    ])];
+pub(in crate::command) static HANDLERS: &[Handlers] = &[
+    handle("latency|doctor", doctor).at_endpoint(leaders::reports),
+    handle("latency|graph", graph).on_standalone_leader(),
+    handle("latency|histogram", histogram).in_parts(
+        Ports::EndpointAndLeaders,
+        histogram_part,
+        merged_histogram,
+    ),
+    handle("latency|history", history).at_endpoint(leaders::spike_history),
+    handle("latency|latest", latest).at_endpoint(leaders::latest_spikes),
+    handle("latency|reset", reset).at_endpoint(leaders::maximum),
+];
 
 fn latest(Call { context, out, .. }: Call<'_>) -> Answer {
     let all = context.port.latency.all();

@@ -1,96 +1,29 @@
 //! MEMORY: the memory of a key, of this port's data and clients, and of the process.
 
+use crate::backend::vacancy::OnServer;
 use crate::command::endpoint::leaders;
-use crate::command::{Answer, Call, DONE, DeferredReply, help, in_order, reply, serve};
-use crate::limits::memory::report::MemoryReport;
-use crate::port::PortContext;
-use crate::stats::keyspace::DatabaseStats;
+use crate::command::handlers::{Handlers, handle};
 use kvorum_cluster::Mode;
-use kvorum_keyspace::command::memory::USAGE;
-use kvorum_keyspace::{Command, Run, Sink};
+use kvorum_connection::command::diagnostics::memory::Memory;
+use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, reply};
+use kvorum_connection::limits::memory::report::MemoryReport;
+use kvorum_connection::port::PortContext;
+use kvorum_keyspace::Sink;
 use kvorum_resp::client::Reply;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("memory", -2, Run::Container)
-    .flags("callable")
-    .about("server", "4.0.0", "Inspects memory usage")
-    .subcommands(&[
-        serve("memory|doctor", 2, &in_order(doctor).at_endpoint(leaders::reports))
-            .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-            .about("server", "4.0.0", "Diagnoses memory problems"),
-        serve("memory|malloc-stats", 2, &in_order(malloc_stats))
-            .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-            .about("server", "4.0.0", "Reports allocator statistics"),
-        serve("memory|purge", 2, &in_order(purge).at_endpoint(leaders::all))
-            .tips("request_policy:all_shards response_policy:all_succeeded")
-            .about("server", "4.0.0", "Returns unused memory to the operating system"),
-        serve("memory|stats", 2, &in_order(stats).at_endpoint(total_stats))
-            .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-            .about("server", "4.0.0", "Breaks down memory usage"),
-        serve("memory|help", 2, &in_order(help)).flags("loading stale").about(
-            "server",
-            "4.0.0",
-            "Describes the subcommands",
-        ),
-        USAGE,
-    ])];
+pub(in crate::command) static HANDLERS: &[Handlers] = &[
+    handle("memory|doctor", doctor).at_endpoint(leaders::reports),
+    handle("memory|purge", purge).at_endpoint(leaders::all),
+    handle("memory|stats", stats).at_endpoint(total_stats),
+];
 
-/// Approximate memory of a server without data: the program, its threads, and the buffers of the log.
-const PROCESS_BYTES: u64 = 32 << 20;
 /// MEMORY DOCTOR has nothing to say about less than this.
 const SMALL_BYTES: u64 = 5 << 20;
 
 /// MEMORY PURGE replies after this time at the latest, and its work continues.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Memory of a port and of its process.
-pub(in crate::command) struct Memory {
-    /// Bytes of keys, values and a fixed charge per key.
-    pub(in crate::command) dataset: u64,
-    /// Bytes of the clients' buffers.
-    pub(in crate::command) clients: u64,
-    /// The largest sum of both seen so far.
-    pub(in crate::command) peak: u64,
-    /// Sizes of each database.
-    pub(in crate::command) databases: Vec<DatabaseStats>,
-    /// Resident memory of the process.
-    pub(in crate::command) resident: u64,
-    /// The known part of that: memory of the process itself, and of all its ports.
-    pub(in crate::command) accounted: u64,
-    /// All allocated blocks of the process.
-    pub(in crate::command) allocated: u64,
-    /// The same with free blocks and stacks.
-    pub(in crate::command) heap: u64,
-}
-
-impl Memory {
-    pub(in crate::command) fn of(context: PortContext<'_>) -> Memory {
-        let keyspace = context.replica.map(|replica| replica.admin().keyspace()).unwrap_or_default();
-        let (dataset, clients) = (keyspace.used_bytes, context.port.clients.memory_bytes());
-        let peak = context.port.stats.peak(dataset + clients);
-        let usage = kvorum_platform::memory::usage();
-        let allocated = crate::limits::memory::process::allocated_bytes();
-        Memory {
-            dataset,
-            clients,
-            peak,
-            databases: keyspace.databases,
-            resident: usage.resident_bytes,
-            allocated,
-            heap: usage.anonymous_bytes.max(allocated),
-            accounted: PROCESS_BYTES + context.port.server.all_ports.used_bytes().max(dataset + clients),
-        }
-    }
-
-    pub(in crate::command) fn used(&self) -> u64 {
-        self.dataset + self.clients
-    }
-
-    fn keys(&self) -> usize {
-        self.databases.iter().map(|facts| facts.keys).sum()
-    }
-}
 
 /// `part` divided by `whole`; 0 if `whole` is 0.
 pub(in crate::command) fn ratio(part: u64, whole: u64) -> f64 {
@@ -105,7 +38,7 @@ fn doctor(Call { context, out, .. }: Call<'_>) -> Answer {
 
 /// MEMORY PURGE. Defragments the whole server. In a transaction or script, it only starts that.
 fn purge(Call { context, out, .. }: Call<'_>) -> Answer {
-    let Some(finished) = context.node.and_then(|node| node.purge_memory()) else {
+    let Some(finished) = context.node().and_then(|node| node.purge_memory()) else {
         out.ok();
         return DONE;
     };
@@ -115,13 +48,6 @@ fn purge(Call { context, out, .. }: Call<'_>) -> Answer {
     };
     let later = DeferredReply { is_optional: true, ..DeferredReply::new(waiting) };
     later.before_next().unblocked_with(async { reply(|out| out.ok()) }).answer()
-}
-
-/// MEMORY MALLOC-STATS: as in Redis, the format depends on the allocator.
-fn malloc_stats(Call { context, out, .. }: Call<'_>) -> Answer {
-    let Memory { allocated, heap, resident, .. } = Memory::of(context);
-    out.verbatim("txt", format!("Allocated: {allocated}, active: {heap}, resident: {resident}\n").as_bytes());
-    DONE
 }
 
 /// The figures of MEMORY STATS.

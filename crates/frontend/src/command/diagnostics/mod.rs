@@ -1,10 +1,9 @@
-//! Commands that report on a server, and DEBUG.
+//! Commands that report on a server.
 
-mod cross_slot;
-pub(super) mod debug;
-pub(super) mod hotkeys;
+pub(crate) mod cross_slot;
+pub(crate) mod debug;
+pub(crate) mod hotkeys;
 pub(crate) mod info;
-pub(super) mod introspection;
-pub(super) mod latency;
-pub(super) mod memory;
-pub(super) mod slowlog;
+pub(crate) mod latency;
+pub(crate) mod memory;
+pub(crate) mod slowlog;

@@ -1,36 +1,19 @@
 //! SLOWLOG: the last slow commands of this port. An endpoint merges the logs of all ports and servers.
 
 use crate::command::endpoint::servers::{self, Broadcast, Ports};
-use crate::command::{Answer, Call, DONE, help, in_order, integer, serve};
-use crate::stats::slowlog::SlowLogEntry;
+use crate::command::handlers::{Handlers, handle};
 use bytes::Bytes;
-use kvorum_keyspace::{Args, Command, Error, Run, Sink};
+use kvorum_connection::command::{Answer, Call, DONE, integer};
+use kvorum_connection::stats::slowlog::SlowLogEntry;
+use kvorum_keyspace::{Args, Error, Sink};
 use kvorum_resp::RespSink;
 use kvorum_resp::client::Reply;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("slowlog", -2, Run::Container)
-    .flags("callable")
-    .about("server", "2.2.12", "Inspects the slow log")
-    .subcommands(&[
-        serve("slowlog|get", -2, &in_order(get).in_parts(Ports::All, get_with_times, merged))
-            .flags("admin loading stale inspects")
-            .tips("request_policy:all_nodes nondeterministic_output")
-            .usage("[count]")
-            .about("server", "2.2.12", "Lists recent slow commands"),
-        serve("slowlog|len", 2, &in_order(len).on_servers(Ports::All, total_len))
-            .flags("admin loading stale inspects")
-            .tips("request_policy:all_nodes response_policy:agg_sum nondeterministic_output")
-            .about("server", "2.2.12", "Counts slow log entries"),
-        serve("slowlog|reset", 2, &in_order(reset).on_servers(Ports::All, servers::change_all))
-            .flags("admin loading stale")
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .about("server", "2.2.12", "Clears the slow log"),
-        serve("slowlog|help", 2, &in_order(help)).flags("loading stale").about(
-            "server",
-            "6.2.0",
-            "Describes the subcommands",
-        ),
-    ])];
+pub(in crate::command) static HANDLERS: &[Handlers] = &[
+    handle("slowlog|get", get).in_parts(Ports::All, get_with_times, merged),
+    handle("slowlog|len", len).on_servers(Ports::All, total_len),
+    handle("slowlog|reset", reset).on_servers(Ports::All, servers::change_all),
+];
 
 /// Entries that SLOWLOG GET shows without a count.
 const SHOWN: usize = 10;

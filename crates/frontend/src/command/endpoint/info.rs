@@ -6,10 +6,10 @@
 use super::servers::{Broadcast, PortReplies, READ_TIMEOUT, status};
 use crate::command::diagnostics::info::{self, SIZE_UNITS, human};
 use crate::command::diagnostics::memory::ratio;
-use crate::command::{Answer, Call, DeferredReply, reply};
-use crate::stats::info_cache::{InfoCache, PortId};
 use futures::future::join_all;
 use kvorum_cluster::{Mode, ServerId, View};
+use kvorum_connection::command::{Answer, Call, DeferredReply, reply};
+use kvorum_connection::stats::info_cache::{InfoCache, PortId};
 use kvorum_keyspace::{KeySizeHistogram, Sink};
 use kvorum_resp::client::Reply;
 use std::collections::BTreeSet;

@@ -3,12 +3,12 @@
 //! A call waits for an election. If a leader fails during one, only a command that is safe to repeat is sent
 //! again; the others get `UNKNOWN`.
 
-use super::{error_of, pinned_slot, require_standalone, topology};
-use crate::command::{Answer, Call, DeferredReply, integer, reply};
-use crate::route::{CLUSTER_DOWN, UNKNOWN};
 use bytes::Bytes;
 use futures::future::join_all;
 use kvorum_cluster::ShardId;
+use kvorum_connection::command::endpoint::{error_of, pinned_slot, require_standalone, topology};
+use kvorum_connection::command::{Answer, Call, DeferredReply, integer, reply};
+use kvorum_connection::route::{CLUSTER_DOWN, UNKNOWN};
 use kvorum_endpoint::{BatchOptions, Outcome, Retry};
 use kvorum_keyspace::{ArgVec, Error, Flags, Sink, Slot};
 use kvorum_resp::client::Reply;
@@ -106,7 +106,7 @@ pub(in crate::command) fn database_owner(call: Call<'_>) -> Answer {
 }
 
 /// Forwards any command. After a failover, it is repeated only if it has no effects.
-pub(in crate::command) fn forward_as_is(call: &Call<'_>, slot: Option<Slot>) -> Answer {
+pub(crate) fn forward_as_is(call: &Call<'_>, slot: Option<Slot>) -> Answer {
     let flags = call.command.flags;
     let has_effects = flags.has(Flags::WRITE) || flags.has(Flags::ADMIN) && !flags.has(Flags::INSPECTS);
     forward(call, slot, if has_effects { Retry::Never } else { Retry::Always })

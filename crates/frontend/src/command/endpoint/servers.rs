@@ -3,17 +3,20 @@
 //! A change is not atomic, and a server that is down misses it. If a server that is up fails, the client gets
 //! an error that names it.
 
-use super::{Scope, error_of, require_standalone};
-use crate::acl::Login;
-use crate::client::Clients;
-use crate::command::session::Session;
-use crate::command::{Answer, Call, DeferredReply, Reply, audit, lookup, reply, service};
-use crate::port::ServerContext;
-use crate::port::presence::{CommandOrigin, PeerError, PeerRequest};
-use crate::stats::info_cache::PortId;
+use crate::backend::vacancy::OnServer;
+use crate::command::handlers::{self, Part};
+use crate::command::role::session_of;
 use bytes::Bytes;
 use futures::future::join_all;
 use kvorum_cluster::ServerId;
+use kvorum_connection::acl::Login;
+use kvorum_connection::client::Clients;
+use kvorum_connection::command::endpoint::{error_of, require_standalone};
+use kvorum_connection::command::{Answer, Call, DeferredReply, Reply, lookup, reply};
+use kvorum_connection::executor::audit;
+use kvorum_connection::port::ServerContext;
+use kvorum_connection::port::presence::{CommandOrigin, PeerError, PeerRequest};
+use kvorum_connection::stats::info_cache::PortId;
 use kvorum_keyspace::{ArgVec, Error, Outcome, Sink};
 use kvorum_node::Node;
 use kvorum_resp::{Protocol, RespSink};
@@ -48,7 +51,7 @@ impl Broadcast {
         let client = &call.session.client;
         Broadcast {
             server: Arc::clone(&call.context.port.server),
-            node: call.context.node.cloned(),
+            node: call.context.node().cloned(),
             origin: CommandOrigin {
                 user: client.login().name().to_vec(),
                 address: client.peer,
@@ -165,10 +168,10 @@ fn run_on_ports(
     let args: ArgVec<'_> = args.iter().map(|arg| &arg[..]).collect();
     let command = lookup(args.first()?)?.resolve(&args).ok()?;
     command.check_arity(&args).ok()?;
-    let Scope::Servers { ports, part, .. } = service(command)?.scope else { return None };
+    let Part { ports, run: part } = handlers::part_of(command)?;
     let client = Clients::default().enter(origin.address, origin.address, -1);
     client.set_protocol(if origin.resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
-    let session = &mut Session::new(client, &server.all_ports.endpoint()?.port);
+    let session = &mut session_of(client, server.all_ports.endpoint()?.port());
     session.client.set_login(Login { user: server.users.get(&origin.user), proof: None });
     if audits {
         audit(&session.client, command, &args);

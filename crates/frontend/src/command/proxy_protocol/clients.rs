@@ -1,45 +1,18 @@
-//! The commands with which a proxy makes its clients visible in the diagnostics. Proxies use them from level 4.
-//!
-//! - `KVORUM FOR id address name RUN|CHECK ...` is `KVORUM RUN` or `KVORUM CHECK` with a [`Claim`].
-//! - `KVORUM FOR id address name AUTH user password` is AUTH with a claim.
-//! - `KVORUM REPORT json` adds a [`ProxyReport`](crate::stats::report::ProxyReport) to the endpoint's counters.
-//! - `KVORUM CLIENTS json` replaces the proxy's last [`ClientReport`](crate::client::counts::ClientReport).
-//!
-//! They need no ACL permission themselves, and grant none.
+//! KVORUM FOR: runs a request in the name of a proxy's client.
 
-use super::for_proxy::{self, FLAGS, NO_CLUSTER, check_attached};
-use crate::client::Client;
-use crate::client::claim::{Claim, MAX_NAME_BYTES};
-use crate::command::{Answer, Call, DONE, DeferredReply, Next, in_order, integer, lookup, reply, serve};
-use crate::executor::{Announcement, MonitorAudience};
-use crate::port::Port;
-use crate::stats::count_error;
-use crate::stats::report::MAX_REPORT_BYTES;
-use kvorum_keyspace::{Args, Command, Error, Sink};
+use crate::backend::vacancy::OnServer;
+use crate::command::handlers::{Handlers, handle};
+use kvorum_connection::client::Client;
+use kvorum_connection::client::claim::Claim;
+use kvorum_connection::command::proxy_protocol::clients::{show_to_monitors, write_uncounted};
+use kvorum_connection::command::proxy_protocol::for_proxy::NO_CLUSTER;
+use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, Next, integer, lookup, reply};
+use kvorum_connection::stats::count_error;
+use kvorum_keyspace::{Error, Sink};
 use kvorum_node::Node;
-use kvorum_resp::RespSink;
 use std::sync::Arc;
 
-pub(super) const FOR: Command = serve("kvorum|for", -8, &in_order(run_for).uncounted())
-    .secret(|_, n| n > 5)
-    .flags(FLAGS)
-    .usage("id address name step arg [arg ...]")
-    .about("connection", "7.4.0", "Names the proxy's client that a request is from");
-pub(super) const REPORT: Command = serve("kvorum|report", 3, &in_order(report).uncounted())
-    .flags(FLAGS)
-    .usage("counts")
-    .about("connection", "7.4.0", "Adds a proxy's commands and errors to the statistics");
-pub(super) const CLIENTS: Command = serve("kvorum|clients", 3, &in_order(report_clients).uncounted())
-    .flags(FLAGS)
-    .usage("counts")
-    .about("connection", "7.4.0", "Reports the numbers of a proxy's clients for INFO");
-
-/// In a proxy: the words that precede RUN, CHECK or AUTH to name a client.
-pub(crate) fn claim_prefix(client: &Client) -> Vec<Vec<u8>> {
-    let mut name = client.name();
-    name.truncate(MAX_NAME_BYTES);
-    vec![b"KVORUM".into(), b"FOR".into(), client.id.to_string().into(), client.peer.to_string().into(), name]
-}
+pub(in crate::command) static HANDLERS: &[Handlers] = &[handle("kvorum|for", run_for)];
 
 /// Ends a claim when it is dropped, so that it covers only one request.
 struct ClaimGuard(Arc<Client>);
@@ -51,7 +24,7 @@ impl Drop for ClaimGuard {
 }
 
 fn run_for(Call { session, command, args, context, out }: Call<'_>) -> Answer {
-    context.node.and_then(Node::view).ok_or(NO_CLUSTER)?;
+    context.node().and_then(Node::view).ok_or(NO_CLUSTER)?;
     let claim = Claim::parse(integer(args[2])?.unsigned_abs(), args[3], args[4])
         .ok_or(Error::new("ERR invalid client address: expected ip:port"))?;
     session.client.set_claim(Some(claim));
@@ -60,10 +33,11 @@ fn run_for(Call { session, command, args, context, out }: Call<'_>) -> Answer {
     let args = &args[4..];
     let call = Call { session, command, args, context, out: &mut *out };
     let next = match args {
-        [_, b"RUN", _, _, _, _, _, ..] => for_proxy::run(call)?,
+        [_, b"RUN", _, _, _, _, _, ..] => kvorum_connection::command::proxy_protocol::for_proxy::run(call)?,
         [_, b"AUTH", user, password] => auth(call, user, password)?,
         // The proxy rejects the request itself, and reports that error.
-        [_, b"CHECK", ..] => for_proxy::check(call).unwrap_or_else(|error| write_uncounted(&error, out)),
+        [_, b"CHECK", ..] => kvorum_connection::command::proxy_protocol::for_proxy::check(call)
+            .unwrap_or_else(|error| write_uncounted(&error, out)),
         _ => return Err(Error::SYNTAX),
     };
     let Next::Later(later) = next else { return Ok(next) };
@@ -84,49 +58,10 @@ fn auth(Call { session, context, out, .. }: Call<'_>, user: &[u8], password: &[u
     let auth = lookup(b"auth").ok_or(Error::SYNTAX)?;
     session.client.record_command(auth.name);
     show_to_monitors(context.port, &session.client, 0, auth, &[b"AUTH", user, password]);
-    if let Err(error) = session.log_in(b"AUTH", user, password, &endpoint.port) {
-        count_error(&endpoint.port.stats, error.text());
+    if let Err(error) = session.log_in(b"AUTH", user, password, endpoint.port()) {
+        count_error(&endpoint.port().stats, error.text());
         return Ok(write_uncounted(&error, out));
     }
-    out.ok();
-    DONE
-}
-
-/// Shows a command that has a claim. Without one, its proxy has shown it to its own monitors.
-pub(super) fn show_to_monitors(
-    port: &Port,
-    client: &Client,
-    db: u16,
-    command: &'static Command,
-    args: Args<'_>,
-) {
-    let claim = client.claim().filter(|_| port.is_monitored());
-    let monitors = claim.map(|claim| (MonitorAudience::PortAndEndpoints, claim.address));
-    Announcement { tracker: None, monitors }.make(port, [(command, db, args)]);
-}
-
-/// Replies with an error that the connection does not count.
-fn write_uncounted(error: &Error, out: &mut RespSink) -> Next {
-    out.encoded(&[b"-", error.text(), b"\r\n"].concat());
-    Next::Continue
-}
-
-fn report_clients(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    check_attached(session, context.port)?;
-    let report = serde_json::from_slice(args[2]).map_err(|_| Error::new("ERR malformed report"))?;
-    session.client.record_report(report);
-    out.ok();
-    DONE
-}
-
-fn report(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    let port = context.port;
-    check_attached(session, port)?;
-    if args[2].len() > MAX_REPORT_BYTES {
-        return Err(Error::new("ERR the report exceeds 1 MiB"));
-    }
-    let report = serde_json::from_slice(args[2]).map_err(|_| Error::new("ERR malformed report"))?;
-    port.stats.add_report(&report, port.settings.latency_tracking.get());
     out.ok();
     DONE
 }

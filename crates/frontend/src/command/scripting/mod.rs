@@ -1,4 +1,3 @@
-//! The part of scripting that needs the server: its commands inside scripts, and the debugger.
+//! The server commands that scripts call.
 
 pub(crate) mod script_calls;
-pub(crate) mod script_debug;

@@ -1,10 +1,10 @@
 //! Runs the commands of the server that scripts call, such as INFO and PUBSUB, and passes their replies back as values.
 
-use crate::client::Clients;
-use crate::command::session::Session;
-use crate::command::{self, Call, Next};
-use crate::port::OpenPort;
+use crate::command::role::session_of;
 use futures::FutureExt;
+use kvorum_connection::client::Clients;
+use kvorum_connection::command::{self, Call, Next};
+use kvorum_connection::port::OpenPort;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Sink};
 use kvorum_resp::{Protocol, RespSink};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -24,13 +24,13 @@ pub(crate) fn serve(
     let endpoint = open.port().server.all_ports.endpoint();
     let is_immediate = command::endpoint::is_immediate(command) && !command.flags.has(Flags::BLOCKING);
     let endpoint = endpoint.filter(|_| is_for_endpoint && is_immediate);
-    let open = endpoint.as_deref().map_or(open, |endpoint| endpoint);
+    let open = endpoint.as_deref().map_or(open, |endpoint| endpoint as &dyn OpenPort);
     let (port, replica) = (open.port(), open.backend());
     let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let client = Clients::default().enter(nowhere, nowhere, -1);
     client.select(db);
     client.set_protocol(protocol);
-    let (session, out) = (&mut Session::new(client, port), &mut RespSink::new(protocol));
+    let (session, out) = (&mut session_of(client, port), &mut RespSink::new(protocol));
     match command::run(Call { session, command, args, context: open.context(replica.as_deref()), out })? {
         Next::Continue => replay(out.bytes(), script).ok_or(WAITS),
         Next::Later(later) if later.is_optional => {

@@ -6,20 +6,22 @@
 pub(crate) mod port;
 
 use self::port::PortStatus;
-use crate::acl::{Hash, Reason, User, named};
-use crate::client::auth::login;
-use crate::connection::accept::in_process;
-use crate::limits::memory::report::MemoryReport;
-use crate::port::ServerContext;
-use crate::port::server::tls::{TlsStatus, negotiate};
-use crate::port::state::OpenPorts;
-use crate::stats::notices::Notice;
-use crate::stats::standalone_uses::StandaloneUses;
+use crate::backend::vacancy::{OpenPorts, Tenancy};
+use crate::serve::in_process;
+use crate::users::administrators::exposures;
 use futures::future::BoxFuture;
 use kvorum_cluster::{SettingValues, ShardId};
 use kvorum_config::Settings;
+use kvorum_connection::acl::{Hash, Reason, User, named};
+use kvorum_connection::client::auth::login;
+use kvorum_connection::limits::memory::report::MemoryReport;
+use kvorum_connection::port::ServerContext;
+use kvorum_connection::port::server::tls::{TlsStatus, negotiate};
+use kvorum_connection::stats::notices::Notice;
+use kvorum_connection::stats::standalone_uses::StandaloneUses;
 use kvorum_keyspace::Args;
-use kvorum_node::{ClientUse, NodeConfig, StandaloneFeature};
+use kvorum_node::NodeConfig;
+use kvorum_replica::{ClientUse, StandaloneFeature};
 use kvorum_tls::Stream;
 use std::collections::BTreeSet;
 use std::io;
@@ -55,6 +57,11 @@ pub struct ServerSnapshot {
 }
 
 impl ServerStatus {
+    /// The state that a proxy has in common with a server: its endpoint, links and TLS.
+    pub fn of_proxy(proxy: Arc<ServerContext>) -> ServerStatus {
+        ServerStatus::new(proxy, OpenPorts::default())
+    }
+
     pub(crate) fn new(server: Arc<ServerContext>, open_ports: OpenPorts) -> ServerStatus {
         ServerStatus { server, open_ports }
     }
@@ -147,14 +154,14 @@ impl ServerStatus {
 
     /// A warning for each way in which other machines get in without a password or a secret.
     pub fn exposures(&self, node: &NodeConfig) -> Vec<String> {
-        self.server.users.exposures(node)
+        exposures(&self.server.users, node)
     }
 
     /// The data ports by shard, except those that only redirect because their replica has left.
     pub fn data_ports(&self) -> Vec<(ShardId, PortStatus)> {
         let ports = self.open_ports.read();
         let occupied = ports.iter().filter(|(_, state)| !state.is_vacant());
-        occupied.map(|(id, state)| (*id, PortStatus::of_data_port(state))).collect()
+        occupied.map(|(id, state)| (*id, PortStatus::of_port(&**state))).collect()
     }
 
     /// The Sentinel port, if it is open.
@@ -164,8 +171,8 @@ impl ServerStatus {
 
     /// The endpoint, if it has a listener or has had a client.
     pub fn endpoint(&self) -> Option<PortStatus> {
-        let endpoint = self.server.all_ports.endpoint().filter(|endpoint| endpoint.port.is_in_use())?;
-        Some(PortStatus::of_data_port(&endpoint))
+        let endpoint = self.server.all_ports.endpoint().filter(|endpoint| endpoint.port().is_in_use())?;
+        Some(PortStatus::of_port(&*endpoint))
     }
 
     /// The counters of this process's links to shard leaders.
@@ -188,7 +195,7 @@ impl ServerStatus {
         let ports = self.open_ports.read();
         ports
             .values()
-            .map(|state| PortStatus::of_data_port(state))
+            .map(|state| PortStatus::of_port(&**state))
             .chain(self.endpoint())
             .chain(self.sentinel_port())
             .collect()
@@ -217,7 +224,7 @@ impl ServerStatus {
 
     /// Whether `protected-mode` currently rejects remote clients.
     pub fn is_protected(&self) -> bool {
-        self.server.all_ports.endpoint().is_none_or(|endpoint| endpoint.port.is_protected())
+        self.server.all_ports.endpoint().is_none_or(|endpoint| endpoint.port().is_protected())
     }
 
     /// Whether this server listens on its `endpoint-port`.

@@ -1,7 +1,7 @@
 //! How many bytes of one pipeline are in flight. A round trip between servers carries no more than that.
 
 use super::*;
-use crate::limits::allowance::Shares;
+use kvorum_connection::limits::allowance::Shares;
 
 fn set(value_bytes: usize) -> String {
     format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${value_bytes}\r\n{}\r\n", "x".repeat(value_bytes))

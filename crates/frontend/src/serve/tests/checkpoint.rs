@@ -14,7 +14,7 @@ async fn prepared_client(server: &Server, requests: &str) -> Client {
 async fn the_outcome_decides_which_messages_arrive() {
     let committed =
         "*3\r\n>3\r\n$11\r\nunsubscribe\r\n$3\r\nold\r\n:0\r\n>3\r\n$9\r\nsubscribe\r\n$3\r\nnew\r\n:1\r\n:1";
-    let unknown = format!("-{}", crate::route::UNKNOWN);
+    let unknown = format!("-{}", kvorum_connection::route::UNKNOWN);
     for (step, reply, channel) in [(Step::Run, committed, "new"), (Step::Unknown, &unknown, "old")] {
         let replica = Scripted::leading(Mode::Standalone);
         let server = Server::start(Some(&replica)).await;

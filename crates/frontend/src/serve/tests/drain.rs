@@ -1,7 +1,7 @@
 //! Tests of the moment at which the connections of a closing port end.
 
 use super::*;
-use crate::connection::drain::{QUIET_TIMEOUT, TRANSACTION_TIMEOUT};
+use kvorum_connection::connection::drain::{QUIET_TIMEOUT, TRANSACTION_TIMEOUT};
 
 impl Server {
     /// Closes the port, and waits until its connections know.

@@ -1,8 +1,8 @@
 //! Connections to a server that does not know the cluster's users yet.
 
 use super::*;
-use crate::connection::accept::listener::DENIED;
 use kvorum_cluster::StoredUsers;
+use kvorum_connection::connection::accept::listener::DENIED;
 
 async fn restarted_endpoint() -> Server {
     let port = Port::endpoint(0, 0, String::new(), port().server);

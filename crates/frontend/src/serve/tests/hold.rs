@@ -252,7 +252,7 @@ async fn a_forwarded_write_waits_for_a_pause_that_outlasts_the_hold_time() {
     client.send("INCR n\r\n").await;
     eventually("the batch is forwarded", || replica.expected() < 20).await;
     server.shared.draining.store(true, std::sync::atomic::Ordering::Release);
-    client.expect(&format!("-{}\r\n", crate::route::CLUSTER_DOWN)).await;
+    client.expect(&format!("-{}\r\n", kvorum_connection::route::CLUSTER_DOWN)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -306,7 +306,7 @@ async fn a_client_of_a_standalone_leader_is_served_by_the_next_one() {
     // This command has an indefinite outcome.
     replica.expect([Step::Unknown]);
     client.send("INCR bar\r\n").await;
-    client.expect(&format!("-{}\r\n", crate::route::UNKNOWN)).await;
+    client.expect(&format!("-{}\r\n", kvorum_connection::route::UNKNOWN)).await;
     // It may still be on its way, and no later one could be kept behind it.
     client.expect_end().await;
 

@@ -1,7 +1,7 @@
 //! The memory that a client holds.
 
 use super::*;
-use crate::limits::allowance::Shares;
+use kvorum_connection::limits::allowance::Shares;
 
 #[tokio::test(start_paused = true)]
 async fn transactions_watched_keys_and_subscriptions_count() {

@@ -13,17 +13,19 @@ mod hold;
 mod memory;
 mod order;
 mod promotion;
-mod proxied;
 mod retries;
 mod tracking;
 
-use crate::connection::accept::listener::{check_admission, listen};
-use crate::connection::transport::wire::GOODBYE_TIMEOUT;
-use crate::port::Port;
-use crate::port::state::PortState;
-use crate::testing::{Scripted, Step, port};
+use crate::serve::clients::listen;
+use crate::serve::handover::serve_client;
+use crate::testing::port;
 use kvorum_cluster::Mode;
-use kvorum_node::ReadError;
+use kvorum_connection::connection::accept::listener::check_admission;
+use kvorum_connection::connection::transport::wire::GOODBYE_TIMEOUT;
+use kvorum_connection::port::Port;
+use kvorum_connection::port::state::PortState;
+use kvorum_connection::testing::{Scripted, Step};
+use kvorum_replica::ReadError;
 use kvorum_testkit::wait::{self, TIMEOUT, eventually};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -56,7 +58,7 @@ impl Server {
     }
 
     async fn on(port: Port, replica: Option<&Scripted>) -> Server {
-        let shared = Arc::new(PortState::new(port, None));
+        let shared = Arc::new(PortState::new(port));
         if let Some(replica) = replica {
             shared.set_replica(replica.clone());
         }
@@ -82,7 +84,7 @@ impl Server {
         match check_admission(&self.shared.port, peer) {
             Ok(()) => {
                 let client = self.shared.port.clients.enter(peer, self.address, 0);
-                tokio::spawn(super::serve(Arc::clone(&self.shared), server_end, client));
+                tokio::spawn(serve_client(Arc::clone(&self.shared), server_end, client));
             }
             Err(error) => server_end.write_all(format!("-{error}\r\n").as_bytes()).await.unwrap(),
         }
@@ -222,7 +224,7 @@ async fn hello_switches_the_protocol_of_later_replies() {
              $2\r\nid\r\n:1\r\n$4\r\nmode\r\n$7\r\ncluster\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n",
         )
         .await;
-    client.expect(crate::testing::MODULE_LIST).await;
+    client.expect(kvorum_connection::testing::MODULE_LIST).await;
     client.expect("_\r\n").await;
 }
 
@@ -596,19 +598,22 @@ async fn connections_outlive_the_listening_socket() {
     client.expect("+PONG\r\n").await;
     server.shared.port.moves.close_listener.notify_one();
     server.shared.port.moves.listener_closed.notified().await;
-    let _stand_in = super::accept::listener::open_listener(server.address).unwrap();
+    let _stand_in = kvorum_connection::connection::accept::listener::open_listener(server.address).unwrap();
     client.send("PING\r\n").await;
     client.expect("+PONG\r\n").await;
 }
 
 #[test]
 fn an_idle_connection_holds_no_state_of_a_turn() {
-    use crate::port::backend::vacancy::PortBackend;
+    use crate::backend::vacancy::PortBackend;
     use kvorum_tls::Stream;
 
-    fn task_bytes<F>(_: impl Fn(Arc<PortState<PortBackend>>, Stream, Arc<super::Client>) -> F) -> usize {
+    fn task_bytes<F>(
+        _: impl Fn(Arc<PortState<PortBackend>>, Stream, Arc<kvorum_connection::client::Client>) -> F,
+    ) -> usize {
         size_of::<F>()
     }
-    let beside = task_bytes(super::serve) - size_of::<super::Connection<PortBackend, Stream>>();
+    let beside = task_bytes(serve_client)
+        - size_of::<kvorum_connection::connection::Connection<PortBackend, Stream>>();
     assert!(beside < 1024, "{beside}");
 }

@@ -218,7 +218,7 @@ async fn each_reply_is_in_the_protocol_of_its_moment() {
     assert!(decide.send(Step::Run).is_ok());
     client.expect("+OK\r\n$-1\r\n%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n8.6.0\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:1\r\n").await;
     client.expect("$4\r\nmode\r\n$7\r\ncluster\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n").await;
-    client.expect(crate::testing::MODULE_LIST).await;
+    client.expect(kvorum_connection::testing::MODULE_LIST).await;
     client.expect("_\r\n_\r\n").await;
     client.expect("%3\r\n$5\r\nflags\r\n~1\r\n$3\r\noff\r\n$8\r\nredirect\r\n:-1\r\n$8\r\nprefixes\r\n*0\r\n*14\r\n").await;
     let mut rest = Vec::new();

@@ -1,6 +1,7 @@
 //! Connections to a follower that begins to lead.
 
 use super::*;
+use crate::pubsub::events::PortListener;
 use kvorum_node::ChangeListener;
 
 /// A follower, and a function that promotes it.
@@ -8,7 +9,7 @@ async fn follower(mode: Mode) -> (Server, impl Fn(&Server)) {
     let replica = Scripted::leading(mode);
     replica.elect(0, 2, 2);
     (Server::start(Some(&replica)).await, move |server: &Server| {
-        server.shared.port.promoted();
+        PortListener(Arc::clone(&server.shared.port)).promoted();
         replica.elect(0, 3, 1);
     })
 }
@@ -48,7 +49,7 @@ async fn a_connection_whose_write_is_held_stays() {
     let mut client = server.client().await;
     client.send("SET bar 1\r\n").await;
     eventually("it is held", || server.held() == 1).await;
-    server.shared.port.promoted();
+    PortListener(Arc::clone(&server.shared.port)).promoted();
     replica.elect(0, 2, 1);
     client.expect("+OK\r\n").await;
     client.expect_silence().await;

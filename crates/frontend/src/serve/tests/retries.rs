@@ -1,11 +1,11 @@
 //! Clients that retry by themselves, at an endpoint whose only shard has no leader, or one that refuses them.
 
 use super::*;
-use crate::limits::allowance::Allowance;
-use crate::port::backend::vacancy::PortBackend;
-use crate::port::routers::ThreadRouters;
+use crate::backend::vacancy::PortBackend;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Address, FEATURE_LEVEL, ServerId, ShardId, SlotSet};
+use kvorum_connection::limits::allowance::Allowance;
+use kvorum_connection::port::routers::ThreadRouters;
 use kvorum_endpoint::{
     ClusterView, ConnectError, LeaderView, LinkStream, Message, Router, ShardView, Transport,
 };
@@ -63,7 +63,7 @@ async fn endpoint_with(
         Router::new(Arc::new(Leaderless(refusal.clone())), views.subscribe(), Arc::default(), Arc::default())
     };
     let context = &server.shared.port.server;
-    let routers = Arc::new(PortState::new(Port::endpoint(0, 0, String::new(), Arc::clone(context)), None));
+    let routers = Arc::new(PortState::new(Port::endpoint(0, 0, String::new(), Arc::clone(context))));
     routers.set_routers(Arc::new(ThreadRouters::new(create)));
     context.all_ports.set_endpoint(&routers);
     server.shared.port.settings.failover_hold_ms.set(Default::default());

@@ -3,6 +3,7 @@
 //! The scripted replica reports no changes, so the tests report them to the port, as apply does.
 
 use super::*;
+use crate::pubsub::events::PortListener;
 use kvorum_keyspace::Effect;
 use kvorum_node::ChangeListener;
 
@@ -47,7 +48,12 @@ impl Tracker {
 
     /// Reports a change of `k`.
     fn change(&self, event: &'static str, author: u64) {
-        self.server.shared.port.notify(&[Effect { db: 0, event, key: b"k".to_vec(), author }]);
+        PortListener(Arc::clone(&self.server.shared.port)).notify(&[Effect {
+            db: 0,
+            event,
+            key: b"k".to_vec(),
+            author,
+        }]);
     }
 
     fn socket_writes(&self) -> u64 {

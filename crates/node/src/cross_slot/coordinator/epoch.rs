@@ -7,6 +7,7 @@ use super::{Action, Decision, Home, Step, Summary, Term};
 use crate::cross_slot::executor::{Execution, Resumption, Task, Turn};
 use crate::cross_slot::protocol;
 use crate::shard::proposer::submission::SubmitError;
+use crate::shard::sessions::Packable;
 use bytes::Bytes;
 use kvorum_cluster::{
     CROSS_SLOT_SCRIPT_LIMIT, CommittedBatch, Delivery, Effects, EpochId, EpochPart, ShardId, Topology,

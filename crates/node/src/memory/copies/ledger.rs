@@ -1,8 +1,8 @@
 //! The copies of one server, and the decisions that follow from their sum.
 
 use super::SpillDirectory;
-use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use kvorum_keyspace::CopyMeter;
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

@@ -1,10 +1,10 @@
 //! A replica without Raft, whose writes compete with copies on real threads.
 
 use super::*;
-use crate::memory::pool::{MemoryPool, MemoryUse, PoolLimits};
 use crate::memory::state_lock::StateLock;
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::{FEATURE_LEVEL, NullSink, Run, lookup};
+use kvorum_memory::{MemoryPool, MemoryUse, PoolLimits};
 use kvorum_raft::disk::{Disk, MemoryDisk};
 use std::io;
 use std::sync::Arc;

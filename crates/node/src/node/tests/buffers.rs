@@ -2,9 +2,11 @@
 
 use super::migration::run;
 use super::*;
-use crate::{Batch, MemoryPool, MemoryUse, PoolLimits, Publication, SubmitError};
+use crate::SubmitError;
 use kvorum_cluster::MAX_MEMORY_POLICY;
 use kvorum_keyspace::{POLICIES, lookup};
+use kvorum_memory::{MemoryPool, MemoryUse, PoolLimits};
+use kvorum_replica::{Batch, Publication};
 
 const MIB: u64 = 1 << 20;
 const SETTLED: Duration = Duration::from_secs(2);

@@ -1,9 +1,9 @@
 //! Bulk writes and large values.
 
 use super::*;
-use crate::Batch;
 use kvorum_keyspace::lookup;
 use kvorum_raft::NetworkFaults;
+use kvorum_replica::Batch;
 
 #[tokio::test(start_paused = true)]
 async fn bulk_writes_fill_a_bounded_window_at_a_round_trip_of_30_ms() {

@@ -1,9 +1,9 @@
 //! Expiry follows the real time, whichever replica leads, whichever servers were down, and even if one wall clock is wrong.
 
 use super::*;
-use crate::Batch;
 use kvorum_keyspace::lookup;
 use kvorum_raft::NetworkFaults;
+use kvorum_replica::Batch;
 
 const HOUR_MS: i64 = 3_600_000;
 

@@ -1,9 +1,10 @@
 //! Replicas whose data is corrupt, and commands that would make replicas diverge.
 
 use super::*;
-use crate::{Batch, SubmitError};
+use crate::SubmitError;
 use kvorum_cluster::FEATURE_LEVEL;
 use kvorum_keyspace::{Command, lookup};
+use kvorum_replica::Batch;
 
 async fn serving(town: &Town) -> Shard {
     town.shard(town.leader(&[1, 2, 3]).await).unwrap()

@@ -1,9 +1,10 @@
 //! Reads and scripts on followers, in each mode of `follower-reads`.
 
 use super::*;
+use crate::FollowerReads;
 use crate::FollowerReads::{Fresh, Linearizable, Local};
-use crate::{FollowerReads, ReadError};
 use kvorum_raft::NetworkFaults;
+use kvorum_replica::ReadError;
 
 const ONE_WAY: Duration = Duration::from_millis(10);
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
@@ -44,7 +45,7 @@ impl Pair {
         assert!(self.leader.submit(batch(line), Box::new(Text::default())).await.is_ok());
     }
 
-    async fn read_batch(&self, batch: &crate::Batch, arrived: Instant) -> Result<String, ReadError> {
+    async fn read_batch(&self, batch: &kvorum_replica::Batch, arrived: Instant) -> Result<String, ReadError> {
         let mut out = Text::default();
         self.follower.read_on_follower(batch, arrived, &mut out).await.map(|()| out.0)
     }
@@ -56,7 +57,7 @@ impl Pair {
     /// Runs a script that reads `k` under a shebang line.
     async fn read_with(&self, shebang: &str) -> String {
         let source = format!("{shebang}\nreturn redis.call('GET', 'k')");
-        let mut script = crate::Batch::new();
+        let mut script = kvorum_replica::Batch::new();
         script.push(kvorum_keyspace::lookup(b"eval").unwrap(), 0, &[b"eval", source.as_bytes(), b"0"]);
         self.read_batch(&script, Instant::now()).await.unwrap()
     }

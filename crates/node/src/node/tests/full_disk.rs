@@ -14,7 +14,7 @@ impl Town {
     pub(super) async fn run(&self, lines: &[&str]) -> String {
         let submit = async || {
             let shard = (1..=3).filter_map(|server| self.shard(server)).find(Shard::serves)?;
-            let mut batch = crate::Batch::new();
+            let mut batch = kvorum_replica::Batch::new();
             for line in lines {
                 let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
                 batch.push(kvorum_keyspace::lookup(words[0]).unwrap(), 0, &words);
@@ -48,7 +48,7 @@ async fn a_full_disk_stops_growth_and_nothing_else() {
     let replies = town.run(&["GET a", "SET a 9", "DEL b", "GET a", "APPEND a 9", "DBSIZE"]).await;
     assert_eq!(replies, format!("1{REFUSED}11{REFUSED}3"));
     // A write in chunks is refused like others, and the deletion before it runs.
-    let large = format!("SET large {}", "x".repeat(crate::CHUNK_BYTES + 1));
+    let large = format!("SET large {}", "x".repeat(kvorum_replica::CHUNK_BYTES + 1));
     assert_eq!(town.run(&["DEL probe", &large]).await, format!("1{REFUSED}"));
     // All servers can start on a full disk and elect leaders.
     (1..=3).for_each(|server| town.kill(server));

@@ -3,12 +3,12 @@
 use super::liveness::Losses;
 use super::migration::run;
 use super::*;
-use crate::Batch;
 use crate::shard::scripts::ReadSite;
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Keyspace, lookup, slot_of};
 use kvorum_raft::Machine;
+use kvorum_replica::Batch;
 use std::any::Any;
 use std::cell::Cell;
 use std::io::{self, Read};

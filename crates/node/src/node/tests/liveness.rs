@@ -2,10 +2,11 @@
 //! and how clients are served.
 
 use super::*;
-use crate::{ChangeListener, ForwardError, ReadError, ReplySink, SubmitError};
+use crate::{ChangeListener, ForwardError, SubmitError};
 use bytes::Bytes;
 use kvorum_cluster::{ShownRole, View};
 use kvorum_keyspace::Effect;
+use kvorum_replica::{ReadError, ReplySink};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 impl Town {

@@ -1,11 +1,13 @@
 //! Slot migration between distant servers, and under load.
 
 use super::*;
-use crate::{Batch, MemoryPool, MemoryUse, PoolLimits, Reshard};
+use crate::Reshard;
 use futures::future::join_all;
 use kvorum_cluster::{MoveEnd, Phase};
 use kvorum_keyspace::lookup;
+use kvorum_memory::{MemoryPool, MemoryUse, PoolLimits};
 use kvorum_raft::NetworkFaults;
+use kvorum_replica::Batch;
 
 const TARGET: ShardId = ShardId(1);
 const VALUE_BYTES: usize = 100_000;

@@ -24,8 +24,8 @@ mod users;
 
 use crate::shard::testing::{Text, batch};
 use crate::{
-    ControlError, Indefinite, LeaderTransferError, Node, NodeConfig, PeerCall, PeerRpc, Platform, Role,
-    Shard, TimeSource, WalConfig,
+    ControlError, Indefinite, Node, NodeConfig, PeerCall, PeerRpc, Platform, Role, Shard, TimeSource,
+    WalConfig,
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -33,6 +33,7 @@ use kvorum_cluster::{Create, Durability, MetaCommand, Mode, NewServer, ReplicaId
 use kvorum_proto::admin as rpc;
 use kvorum_raft::disk::{Disk, MemoryDisk};
 use kvorum_raft::{Environment, LocalNetwork, Threads, TokioClock};
+use kvorum_replica::LeaderTransferError;
 use kvorum_testkit::wait::{self, TIMEOUT, eventually};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

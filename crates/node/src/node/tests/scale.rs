@@ -2,9 +2,9 @@
 
 use super::migration::run;
 use super::*;
-use crate::Batch;
 use kvorum_cluster::{MAX_MEMORY, MAX_MEMORY_POLICY};
 use kvorum_keyspace::{POLICIES, lookup};
+use kvorum_replica::Batch;
 
 async fn leader_of_distant_servers(town: &Town) -> Shard {
     town.must_set(0).await;

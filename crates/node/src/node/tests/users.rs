@@ -1,8 +1,9 @@
 //! Servers that have missed a change of users.
 
 use super::*;
-use crate::{Batch, ForwardError, ForwardedClient, ForwardedReplies, RunsForwarded, UsersError};
+use crate::{ForwardError, ForwardedClient, RunsForwarded};
 use kvorum_cluster::{StoredUser, UserChange};
+use kvorum_replica::{Batch, ForwardedReplies, UsersError};
 
 async fn add_user(node: &Node) {
     let to = Some(StoredUser { rules: Vec::new(), credentials_ms: 0 });

@@ -4,14 +4,11 @@
 //! leaves a gap in the place of dropped messages, so that the server learns of them.
 
 use kvorum_proto::admin as rpc;
+use kvorum_replica::RESEND_TIME;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-
-/// How long a message waits for a server that does not answer.
-pub const RESEND_TIME: Duration = Duration::from_secs(30);
 
 /// Memory of a message beside its texts.
 const MESSAGE_BYTES: usize = 192;

@@ -10,13 +10,14 @@ use crate::data_dir::running::Running;
 use crate::local::LocalServer;
 use crate::local::config::DOWN_AFTER;
 use crate::local::views::Views;
-use crate::memory::pool::{MemoryUse, Reservation};
 use crate::peer::handles::ServerHandles;
 use crate::peer::liveness::Peers;
-use crate::shard::publication::Publication;
+use crate::shard::publication::{decode, decode_id, encode, encode_id};
 use bytes::Bytes;
 use kvorum_cluster::ServerId;
+use kvorum_memory::{MemoryUse, Reservation};
 use kvorum_proto::admin as rpc;
+use kvorum_replica::{MessageId, Publication};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,8 +26,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
-
-pub use rpc::MessageId;
 
 /// Bytes of messages that may wait for all servers that do not answer, and the part of the data limit that they may take.
 const QUEUE_BYTES: usize = 64 << 20;
@@ -58,11 +57,11 @@ impl From<EndpointEvent> for rpc::Publication {
     fn from(event: EndpointEvent) -> rpc::Publication {
         let empty = rpc::Publication { is_event: true, ..Default::default() };
         match event {
-            EndpointEvent::Notification(message) => rpc::Publication { is_event: true, ..message.into() },
+            EndpointEvent::Notification(message) => rpc::Publication { is_event: true, ..encode(message) },
             EndpointEvent::Commands(message) => rpc::Publication { message, ..empty },
             EndpointEvent::Mark(id, down) => {
                 let message = down.iter().flat_map(|server| server.0.to_be_bytes()).collect();
-                rpc::Publication { id: Some(id), message, is_mark: true, ..empty }
+                rpc::Publication { id: Some(encode_id(id)), message, is_mark: true, ..empty }
             }
             EndpointEvent::Gap => rpc::Publication { is_gap: true, ..empty },
         }
@@ -75,10 +74,10 @@ impl From<rpc::Publication> for EndpointEvent {
             _ if event.is_gap => EndpointEvent::Gap,
             Some(id) if event.is_mark => {
                 let down = event.message.as_chunks().0.iter().map(|id| ServerId(u64::from_be_bytes(*id)));
-                EndpointEvent::Mark(id, down.collect())
+                EndpointEvent::Mark(decode_id(id), down.collect())
             }
             _ if event.channel.is_empty() => EndpointEvent::Commands(event.message),
-            _ => EndpointEvent::Notification(event.into()),
+            _ => EndpointEvent::Notification(decode(event)),
         }
     }
 }
@@ -184,7 +183,7 @@ impl Publisher {
 
     /// Sends a message to all other servers of the cluster. Must be called within a runtime.
     pub(crate) fn publish(self: &Arc<Self>, publication: &Publication) {
-        self.queue(publication.clone().into(), &|_| true);
+        self.queue(encode(publication.clone()), &|_| true);
     }
 
     /// Whether publishers should wait, because the other servers have not taken their earlier messages yet.
@@ -215,7 +214,7 @@ impl Publisher {
 
     fn queue(self: &Arc<Self>, publication: rpc::Publication, wants: &dyn Fn(ServerId) -> bool) {
         let Some(view) = self.views.current() else { return };
-        let own = self.local.identity().server_id;
+        let own = self.local.server_id();
         let mut outgoing = self.outgoing.lock();
         outgoing.lanes.retain(|id, _| view.topology.server(*id).is_some());
         outgoing.last_ticket += 1;
@@ -377,7 +376,7 @@ impl Publisher {
         let uptime_ms = self.started.elapsed().as_millis();
         for publication in request.publications.into_iter().filter(|it| u128::from(it.age_ms) <= uptime_ms) {
             match self.listeners.get() {
-                _ if !publication.is_event => subscribers(publication.into()),
+                _ if !publication.is_event => subscribers(decode(publication)),
                 Some(listeners) => listeners(publication.into()),
                 None => {}
             }

@@ -1,10 +1,10 @@
 //! The batches and rounds that wait for the coordinator.
 
 use super::Shard;
-use crate::shard::batch::{Batch, ReplySink};
 use crate::shard::proposer::submission::{ReplySender, SubmitError};
 use kvorum_cluster::{Feature, FeatureLevel, PartName, ShardId};
 use kvorum_keyspace::{Slot, slot_of};
+use kvorum_replica::{Batch, ReplySink};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};

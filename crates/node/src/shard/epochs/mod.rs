@@ -16,12 +16,12 @@ pub(crate) use stats::EpochSummary;
 pub use stats::{CrossSlotStats, HeldLock, LockWaits};
 
 use super::Shard;
-use super::batch::Batch;
 use super::proposer::steps::{Control, LockedSlots, StepError, Steps};
-use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use bytes::Bytes;
 use kvorum_cluster::{EpochId, Epochs, Phase, ShardId, ShardMachine, SlotSet, Staged};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use kvorum_raft::Environment;
+use kvorum_replica::Batch;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,6 @@
 //! Locks slots for an epoch, tries its calls on a copy of them, and applies its effects.
 
 use super::{LocalEpochs, LockedSlots, Shard};
-use crate::memory::pool::MemoryUse;
 use crate::shard::scripts::{Place, ReadSite, Terms};
 use crate::shard::state::NO_ROOM;
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use kvorum_keyspace::cross_slot::refusals::NO_MEMORY;
 use kvorum_keyspace::cross_slot::{Account, Call, Held, Overlay, RoundAnswers, RoundTerms};
 use kvorum_keyspace::scratch::{Demand, Scope};
 use kvorum_keyspace::{Command, Error, Supervisor};
+use kvorum_memory::MemoryUse;
 use kvorum_proto::admin as rpc;
 use kvorum_raft::block_in_place;
 use kvorum_raft::wal::Purpose;

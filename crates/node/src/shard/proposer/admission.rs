@@ -2,9 +2,9 @@
 
 use super::upload::UploadError;
 use crate::memory::large_writes::WriteTicket;
-use crate::shard::batch::BatchItem;
 use crate::shard::memory::Counted;
 use crate::shard::state::ShardState;
+use kvorum_replica::BatchItem;
 use std::time::Duration;
 
 /// How often a waiting write checks again.

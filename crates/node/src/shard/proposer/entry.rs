@@ -64,7 +64,11 @@ impl Proposer {
             return None;
         }
         let entry = if is_in_place {
-            submissions[0].batch.share_as_entry(&builder.finish())
+            submissions[0].batch.share_as_entry(&builder.finish(), |bytes, start| {
+                let entry = EntryContent::from(bytes).skip(start);
+                let content = entry.content();
+                (entry, content)
+            })
         } else {
             EntryContent::from(builder.finish())
         };

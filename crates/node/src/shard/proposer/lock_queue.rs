@@ -6,10 +6,10 @@
 
 use super::Proposer;
 use super::submission::Submission;
-use crate::shard::batch::Batch;
 use crate::shard::epochs::lock_wait_limit;
 use crate::shard::rounds::marks::{Holder, Marks};
 use kvorum_cluster::SlotSet;
+use kvorum_replica::Batch;
 use std::collections::BTreeSet;
 use std::num::NonZero;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Ends [revoked](crate::Revoker) waits ahead of all batches that are not proposed yet.
 
 use super::submission::{Submission, SubmitError};
-use crate::shard::batch::{Batch, ReplySink};
 use kvorum_keyspace::NullSink;
 use kvorum_keyspace::command::blocking;
+use kvorum_replica::{Batch, ReplySink};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 /// Keeps a batch far below the size of an entry.

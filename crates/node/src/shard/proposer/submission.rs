@@ -1,7 +1,6 @@
 //! A batch on its way through the log, and the reasons why it may get no replies.
 
 use crate::control::cancellation::Cancellation;
-use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::proposer::admission::UploadPermit;
 use crate::shard::rounds::QueuedRun;
 use crate::shard::rounds::marks::Mark;
@@ -9,6 +8,7 @@ use crate::shard::sessions::BatchLog;
 use crate::shard::state::Draft;
 use kvorum_cluster::{BatchRejection, Footprint};
 use kvorum_keyspace::{Command, Decoded};
+use kvorum_replica::{Batch, BatchItem, ReplySink};
 use std::collections::VecDeque;
 use std::num::NonZero;
 use std::sync::Arc;

@@ -4,7 +4,6 @@
 //! the chunks of a second would displace those of the first. A large write does not block the shard: other
 //! entries can be proposed between its chunks, and a RESTORE payload is decoded before the upload.
 
-use crate::shard::batch::Batch;
 use crate::shard::proposer::{
     Proposer,
     admission::UploadPermit,
@@ -20,6 +19,7 @@ use kvorum_keyspace::Decoded;
 use kvorum_keyspace::scratch::Demand;
 use kvorum_raft::wal::{Purpose, Wal};
 use kvorum_raft::{Environment, Group, Proposal, ProposeError, blocking};
+use kvorum_replica::Batch;
 use std::collections::VecDeque;
 use std::future::pending;
 use std::sync::Arc;

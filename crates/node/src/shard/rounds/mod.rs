@@ -16,13 +16,13 @@ pub(crate) use reads::ReadPass;
 pub(crate) use run::QueuedRun;
 
 use super::Shard;
-use super::batch::{Batch, ReplySink};
 use super::proposer::steps::{Control, RoundSteps, StepError};
 use super::proposer::submission::ReplySender;
-use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use kvorum_cluster::{PartId, PreparedPart, RoundPart, ShardId, ShardMachine};
 use kvorum_keyspace::ChangePoint;
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
 use kvorum_raft::Environment;
+use kvorum_replica::{Batch, ReplySink};
 use marks::{Holder, Mark, Marks};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,10 @@
 //! The commands and the client of a prepared part, as another leader needs them to run it.
 //! `crates/cluster/FORMATS.md` describes the bytes.
 
-use crate::shard::batch::Batch;
 use kvorum_keyspace::argv::{self, put_text, put_varint, take_text, take_varint};
 use kvorum_keyspace::command::routed;
 use kvorum_keyspace::{Keyspace, lookup};
+use kvorum_replica::Batch;
 use std::collections::BTreeSet;
 
 const TOUCHES: u8 = 1;

@@ -1,12 +1,12 @@
 //! Keeps reads from passing a round that has already taken effect, and tells how long their replies have been current.
 
 use super::marks::{Holder, Mark};
-use crate::shard::batch::{Batch, ReplySink};
+use crate::shard::Shard;
 use crate::shard::epochs::lock_wait_limit;
 use crate::shard::proposer::steps::Control;
-use crate::shard::{ReadError, Shard};
 use kvorum_cluster::{Footprint, ShardPosition};
 use kvorum_keyspace::{Args, ChangePoint, Command, Flags};
+use kvorum_replica::{Batch, ReadError, ReplySink};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;

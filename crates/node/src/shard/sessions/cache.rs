@@ -4,10 +4,11 @@
 //! the most bytes loses its oldest replies, whichever replica holds them. Storing never waits and never fails a write.
 
 use super::record::LOST_REPLY;
-use super::{CachedPart, RecoveredReplies, SinkContents};
-use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
-use kvorum_cluster::CommittedBatch;
-use kvorum_cluster::{BATCH_REPLY_BYTES, BatchTag};
+use super::{CachedPart, RecoveredReplies};
+use crate::shard::sessions::Packable;
+use kvorum_cluster::{BATCH_REPLY_BYTES, BatchTag, CommittedBatch};
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
+use kvorum_replica::SinkContents;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -226,7 +227,7 @@ impl Buffer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::pool::PoolLimits;
+    use kvorum_memory::PoolLimits;
 
     fn tag(lane: u32, number: u64) -> BatchTag {
         BatchTag { session: 1, lane, number, is_resp3: false }

@@ -1,12 +1,12 @@
 //! Opens and closes sessions on a leader, and reports what became of the batches of a closed one.
 
+use super::RecoveredReplies;
 use super::logging::loggable_len;
-use super::{Closure, RecoveredReplies};
 use crate::shard::Shard;
-use crate::shard::batch::Batch;
 use crate::shard::proposer::steps::{Control, StepError, Steps};
 use crate::shard::state::ShardState;
 use kvorum_cluster::{BatchTag, FeatureLevel, Mode, PreparedPart, SessionKey, SessionPart, SlotSet};
+use kvorum_replica::{Batch, Closure};
 use kvorum_resp::Protocol;
 use std::collections::BTreeSet;
 use std::sync::Arc;

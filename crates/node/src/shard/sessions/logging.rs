@@ -3,12 +3,13 @@
 //! The logged part of a batch ends with its last write. Later reads can simply run again, except in the `Run` of a
 //! prepared part, which has a fixed place in the order.
 
-use super::{SinkContents, references};
-use crate::shard::batch::{Batch, BatchItem, ReplySink};
+use super::references;
+use crate::shard::sessions::Packable;
 use kvorum_cluster::{BatchOptions, BatchTag, LoggedReply, SessionPart};
 use kvorum_keyspace::command::sources::ReplySource;
 use kvorum_keyspace::command::transaction;
 use kvorum_keyspace::{Args, Flags};
+use kvorum_replica::{Batch, BatchItem, ReplySink, SinkContents};
 
 /// Below level 4, the limit for the logged script replies of one batch.
 const LEVEL_3_SCRIPT_REPLY_BYTES: usize = 1 << 20;
@@ -112,14 +113,11 @@ pub(super) fn loggable_len(batch: &Batch) -> usize {
     batch.iter().enumerate().find_map(end).unwrap_or(batch.len())
 }
 
-impl Batch {
-    /// Whether followers can compute all its replies from the log, as they must for a prepared part.
-    pub fn can_be_logged_whole(&self) -> bool {
-        // Unlike the auxiliary steps of endpoints, their reads of some slots use only replicated state.
-        let reads_slots =
-            |item: &BatchItem<'_>| item.command.flags.has(Flags::ROUTED) && !item.command.internal;
-        !self.iter().any(|item| runs_alone(&item) || is_private_read(&item) && !reads_slots(&item))
-    }
+/// Whether followers can compute all replies of a batch from the log, as they must for a prepared part.
+pub fn can_be_logged_whole(batch: &Batch) -> bool {
+    // Unlike the auxiliary steps of endpoints, their reads of some slots use only replicated state.
+    let reads_slots = |item: &BatchItem<'_>| item.command.flags.has(Flags::ROUTED) && !item.command.internal;
+    !batch.iter().any(|item| runs_alone(&item) || is_private_read(&item) && !reads_slots(&item))
 }
 
 /// Whether a write needs a batch of its own: it may be served later, or only the leader knows its reply.

@@ -15,10 +15,12 @@ pub(crate) use cache::{ReplyCache, ReplyCaches};
 pub(crate) use handle::user_hash;
 pub use handle::{BatchVerdict, SessionError, ShardSession};
 pub(crate) use logging::BatchLog;
+pub use logging::can_be_logged_whole;
 pub(crate) use record::CachedPart;
-pub use record::{RecoveredReplies, SinkContents};
+pub(crate) use record::Packable;
+pub use record::RecoveredReplies;
 pub(crate) use recorder::Recorder;
 #[cfg(test)]
 pub(crate) use recorder::forward_replies;
 pub(crate) use references::ReferringReply;
-pub(crate) use registry::{Closure, LocalSessions};
+pub(crate) use registry::LocalSessions;

@@ -1,9 +1,9 @@
 //! The packed form of replies, in the reply cache and in the log. `crates/cluster/FORMATS.md` describes it.
 
-use crate::shard::publication::Publication;
 use bytes::Bytes;
 use kvorum_keyspace::Watched;
 use kvorum_keyspace::argv::{put_text, put_varint, take_text, take_varint};
+use kvorum_replica::{Publication, SinkContents};
 use kvorum_resp::reply_ends;
 
 const MESSAGE: u8 = 0;
@@ -18,17 +18,6 @@ pub(super) const ITEM_BYTES: usize = 20;
 /// Stands for the reply of a command that has run, if no replica has kept it.
 pub(super) const LOST_REPLY: &[u8] =
     b"-UNKNOWN the command has run, but its reply was too large to survive a failover\r\n";
-
-/// What the commands of a batch have passed to their sink so far.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct SinkContents<'a> {
-    /// The replies, in RESP.
-    pub encoded: &'a [u8],
-    /// The versions of watched keys.
-    pub watched: &'a [Watched],
-    /// The messages to publish.
-    pub publications: &'a [Publication],
-}
 
 /// The replies of a batch up to its last write. The remaining commands must be sent again.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -75,8 +64,23 @@ impl CachedPart {
     }
 }
 
-impl<'a> SinkContents<'a> {
-    pub(super) fn extent(&self) -> Extent {
+/// Measures and packs the contents of a sink.
+pub(crate) trait Packable<'a> {
+    fn extent(&self) -> Extent;
+
+    /// The contents up to an earlier [extent](Self::extent).
+    fn before(&self, end: Extent) -> Option<SinkContents<'a>>;
+
+    /// An upper bound for the size of the packed form.
+    fn packed_bytes(&self) -> usize;
+
+    fn pack(&self, out: &mut Vec<u8>);
+
+    fn pack_for_cache(&self, out: &mut Vec<u8>);
+}
+
+impl<'a> Packable<'a> for SinkContents<'a> {
+    fn extent(&self) -> Extent {
         Extent {
             encoded: self.encoded.len(),
             watched: self.watched.len(),
@@ -84,8 +88,7 @@ impl<'a> SinkContents<'a> {
         }
     }
 
-    /// The contents up to an earlier [extent](Self::extent).
-    pub(super) fn before(&self, end: Extent) -> Option<SinkContents<'a>> {
+    fn before(&self, end: Extent) -> Option<SinkContents<'a>> {
         Some(SinkContents {
             encoded: self.encoded.get(..end.encoded)?,
             watched: self.watched.get(..end.watched)?,
@@ -93,14 +96,13 @@ impl<'a> SinkContents<'a> {
         })
     }
 
-    /// An upper bound for the size of the packed form.
-    pub(crate) fn packed_bytes(&self) -> usize {
+    fn packed_bytes(&self) -> usize {
         let watched = self.watched.iter().map(|watched| watched.key.len());
         let messages = self.publications.iter().map(|it| it.channel.len() + it.message.len());
         watched.chain(messages).chain([self.encoded.len()]).map(|bytes| bytes + ITEM_BYTES).sum()
     }
 
-    pub(crate) fn pack(&self, out: &mut Vec<u8>) {
+    fn pack(&self, out: &mut Vec<u8>) {
         put_text(out, self.encoded);
         for Publication { channel, message, sharded, .. } in self.publications {
             out.push(if *sharded { SHARD_MESSAGE } else { MESSAGE });
@@ -113,7 +115,7 @@ impl<'a> SinkContents<'a> {
         }
     }
 
-    pub(super) fn pack_for_cache(&self, out: &mut Vec<u8>) {
+    fn pack_for_cache(&self, out: &mut Vec<u8>) {
         self.pack(out);
         if !self.publications.is_empty() {
             out.push(OFFSETS);

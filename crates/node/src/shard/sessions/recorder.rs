@@ -1,14 +1,15 @@
 //! Encodes the replies of a session's batch on a replica where no client waits for them.
 
 use super::cache::EARLIER_REPLY_BYTES;
-use super::record::{self, CachedPart, Extent, ITEM_BYTES, LOST_REPLY, SinkContents};
+use super::record::{self, CachedPart, Extent, ITEM_BYTES, LOST_REPLY};
 use super::references::ReferringReply;
-use crate::shard::publication::Publication;
+use crate::shard::sessions::Packable;
 use crate::shard::state::{ChangeListener, INCOMPLETE, NO_ROOM};
 use bytes::Bytes;
 use kvorum_cluster::{BatchTag, LoggedReply, Refusal, ShardMachine};
 use kvorum_keyspace::command::transaction::{Transaction, refused};
 use kvorum_keyspace::{Sink, Watched};
+use kvorum_replica::{Publication, SinkContents};
 use kvorum_resp::{BufferMeter, Protocol, RespSink};
 
 /// A sink for one batch at a time. An error takes the place of a reply that it cannot record.

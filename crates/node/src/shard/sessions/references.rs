@@ -5,13 +5,14 @@
 //! Followers repeat those calls at the same places between the script's writes, so later changes do not matter.
 //! A CRC of the whole reply keeps a replica from caching another reply than the leader's.
 
-use super::SinkContents;
 use super::cache::REPLY_BYTES;
+use crate::shard::sessions::Packable;
 use kvorum_cluster::ShardMachine;
 use kvorum_keyspace::Sink;
 use kvorum_keyspace::argv::{put_text, put_varint, take_text, take_varint};
 use kvorum_keyspace::command::sources::{ReplySource, SourceReply};
 use kvorum_raft::block_in_place;
+use kvorum_replica::SinkContents;
 use std::ops::Range;
 
 /// A shorter run is cheaper to log than a reference to it.

@@ -1,39 +1,12 @@
 //! Keeps a replica's session handles, reply cache and memory reservation in step with its state machine.
 
 use super::{ReplyCache, ReplyCaches};
-use crate::memory::pool::{MemoryPool, MemoryUse, Reservation};
 use kvorum_cluster::Sessions;
+use kvorum_memory::{MemoryPool, MemoryUse, Reservation};
+use kvorum_replica::Closure;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::Notify;
-
-/// Signals that a session is closed. It is set before the shard's write lock is released, so a read that
-/// finds it unset afterwards ran entirely within the session.
-#[derive(Default, Debug)]
-pub(crate) struct Closure {
-    is_set: AtomicBool,
-    changed: Notify,
-}
-
-impl Closure {
-    pub(crate) fn is_set(&self) -> bool {
-        self.is_set.load(Ordering::SeqCst)
-    }
-
-    pub(super) async fn wait(self: Arc<Self>) {
-        let changed = self.changed.notified();
-        if !self.is_set() {
-            changed.await;
-        }
-    }
-
-    fn set(&self) {
-        self.is_set.store(true, Ordering::SeqCst);
-        self.changed.notify_waiters();
-    }
-}
 
 /// The unreplicated session state of a replica. It is updated under the shard's lock.
 pub(crate) struct LocalSessions {

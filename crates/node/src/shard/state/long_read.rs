@@ -4,13 +4,13 @@
 use super::ShardState;
 use super::read::{Pause, Waiting, answered, read_one, terms_at};
 use crate::memory::copies::{CopyKind, FrozenState};
-use crate::shard::batch::{Batch, BatchItem, LongRead, ReplySink};
 use crate::shard::scripts::{Place, ReadSite};
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{ReadTerms, ShardMachine};
 use kvorum_keyspace::interruption::{self, Interrupted};
 use kvorum_keyspace::scratch::Demand;
 use kvorum_raft::block_in_place;
+use kvorum_replica::{Batch, BatchItem, LongRead, ReplySink};
 use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;

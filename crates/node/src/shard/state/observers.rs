@@ -3,7 +3,7 @@
 use super::ChangeListener;
 use super::read::{may_drop_reads, read_between, refuse};
 use crate::data_dir::applying::Trail;
-use crate::shard::blocked::{Waiter as Waits, Wakeups};
+use crate::shard::blocked::Wakeups;
 use crate::shard::proposer::submission::Submission;
 use crate::shard::sessions::{CachedPart, Recorder, ReferringReply};
 use crate::shard::stopwatch::Stopwatch;
@@ -13,6 +13,7 @@ use kvorum_cluster::{
 use kvorum_keyspace::command::blocking;
 use kvorum_keyspace::{Clients, Command, Decoded, NullSink, Sink, slot_of};
 use kvorum_raft::block_in_place;
+use kvorum_replica::Waiter as Waits;
 
 /// How the entry of a trial compares with that trial.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,6 @@
 use super::ShardState;
 use super::long_read::Requester;
 use crate::memory::copies::CopyKind;
-use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::scripts::{Place, ReadSite, Terms, concerns_running, kills};
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{Mode, ReadTerms, Refusal, ShardMachine};
@@ -12,6 +11,7 @@ use kvorum_keyspace::command::transaction::refused;
 use kvorum_keyspace::scratch::{self, Demand};
 use kvorum_keyspace::{Args, Flags, Halt, Keys, argv, slot_of};
 use kvorum_raft::block_in_place;
+use kvorum_replica::{Batch, BatchItem, ReplySink};
 use parking_lot::RwLockReadGuard;
 use std::ops::Range;
 use std::time::Duration;

@@ -3,10 +3,9 @@
 use super::ShardState;
 use super::read::{FETCHED, may_drop_reads, read_between, refuse};
 use crate::memory::copies::CopyKind;
-use crate::shard::batch::{Batch, BatchItem, ReplySink};
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::{Place, ReadSite, Terms};
-use crate::shard::sessions::BatchLog;
+use crate::shard::sessions::{BatchLog, Packable};
 use crate::shard::stopwatch::Stopwatch;
 use kvorum_cluster::{
     BATCH_REPLY_BYTES, EntryBuilder, Header, LoggedReply, Refusal, SessionPart, ShardMachine, Trial,
@@ -15,6 +14,7 @@ use kvorum_keyspace::command::transaction::refused;
 use kvorum_keyspace::scratch::Demand;
 use kvorum_keyspace::{Error, Flags, Halt, Keyspace, argv};
 use kvorum_raft::block_in_place;
+use kvorum_replica::{Batch, BatchItem, ReplySink};
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use anyhow::{Result, ensure};
 use kvorum_cluster::Mode;
-use kvorum_node::{AdminClient, ConversionReport, CrossSlotRules, StandaloneFeature};
+use kvorum_node::{AdminClient, ConversionReport, CrossSlotRules};
+use kvorum_replica::StandaloneFeature;
 
 use super::args::ServerArgs;
 use super::databases::await_databases;

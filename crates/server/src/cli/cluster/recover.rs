@@ -2,6 +2,7 @@
 //!
 //! Without `--accept-data-loss` it changes nothing.
 
+use kvorum::DATA_DIRECTORY;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -75,7 +76,7 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
         return Ok(report(&found, now_ms()) + &next_step(&found, args));
     }
     let env = |name: &str| std::env::var(name).ok();
-    let config = Config::load(args.config.as_deref(), &env, Source::default())
+    let config = Config::load(args.config.as_deref(), &env, Source::default(), DATA_DIRECTORY)
         .context("loading the configuration of the new cluster's first server")?;
     let dir = config.dir.display();
     ensure!(

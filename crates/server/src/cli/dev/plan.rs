@@ -4,6 +4,7 @@
 //! A playground never changes its shape. `DIR/dev.toml` records the shape, so the next start needs no flags, and a flag that
 //! contradicts the record is an error.
 
+use kvorum::DATA_DIRECTORY;
 use std::fmt::Display;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -262,7 +263,7 @@ impl PlannedServer {
         if let Some(config) = cache.get() {
             return Ok(config);
         }
-        let config = Config::load(Some(&self.config), &env, Source::default())?;
+        let config = Config::load(Some(&self.config), &env, Source::default(), DATA_DIRECTORY)?;
         Ok(cache.get_or_init(|| config))
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kvorum_config::ProxyFlags;
-use kvorum_frontend::Proxy;
+use kvorum_proxy::Proxy;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
@@ -78,7 +78,7 @@ impl DevProxy {
         let warnings = std::io::stderr.with_max_level(Level::WARN).with_filter(move |event| {
             // Clients may be served before the proxy is found ready.
             let is_about_clients =
-                event.module_path().is_some_and(|path| path.starts_with("kvorum_frontend::stats"));
+                event.module_path().is_some_and(|path| path.starts_with("kvorum_connection::stats"));
             is_about_clients || is_on.load(Ordering::Relaxed)
         });
         logging::start_with(&config.clients, file.and(warnings), false)?;

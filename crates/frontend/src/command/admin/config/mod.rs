@@ -1,56 +1,29 @@
 //! CONFIG: the settings of the server.
 
-pub(in crate::command) mod parameters;
+pub(crate) mod parameters;
 
 use self::parameters::ClusterChanges;
-use crate::acl::UserMap;
-use crate::client::auth::Author;
-use crate::client::auth::change::{Scope, change, set_password};
-use crate::command::endpoint::error_of;
+use crate::backend::vacancy::OnServer;
 use crate::command::endpoint::servers::{self, Broadcast, Ports};
-use crate::command::{Answer, Call, DONE, DeferredReply, Next, help, in_order, observing, reply, serve};
-use crate::stats::keyspace::KeyspaceCounts;
+use crate::command::handlers::{Handlers, handle};
 use kvorum_cluster::NOTIFY_EVENTS;
 use kvorum_config::{EventClasses, RewriteScope, usable_memory_bytes};
-use kvorum_keyspace::{Command, Error, Run, Sink};
+use kvorum_connection::acl::UserMap;
+use kvorum_connection::client::auth::Author;
+use kvorum_connection::client::auth::change::{Scope, change, set_password};
+use kvorum_connection::command::endpoint::error_of;
+use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, Next, reply};
+use kvorum_connection::stats::keyspace::KeyspaceCounts;
+use kvorum_keyspace::{Error, Sink};
 use kvorum_resp::RespSink;
 use std::sync::Arc;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("config", -2, Run::Container)
-    .about("server", "2.0.0", "Reads and changes the configuration")
-    .subcommands(&[
-        serve("config|get", -3, &observing(get).listing_settings().on_server())
-            .flags("admin noscript loading stale inspects")
-            .usage("pattern:string [pattern:string ...]")
-            .about("server", "2.0.0", "Lists settings that match patterns"),
-        serve(
-            "config|set",
-            -4,
-            &in_order(set).changing_settings().in_parts(Ports::Endpoint, set_per_server, set_everywhere),
-        )
-        .secret(crate::command::secrets::of_config_set)
-        .flags("admin noscript loading stale")
-        .tips("request_policy:all_nodes response_policy:all_succeeded")
-        .usage("parameter value [parameter value ...]")
-        .about("server", "2.0.0", "Changes settings"),
-        serve(
-            "config|resetstat",
-            2,
-            &in_order(resetstat).using_counters().on_servers(Ports::All, servers::change_all),
-        )
-        .flags("admin noscript loading stale")
-        .tips("request_policy:all_nodes response_policy:all_succeeded")
-        .about("server", "2.0.0", "Resets the INFO statistics"),
-        serve("config|rewrite", 2, &in_order(rewrite).on_servers(Ports::Endpoint, servers::change_all))
-            .flags("admin noscript loading stale")
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .about("server", "2.8.0", "Writes the settings to the configuration file"),
-        serve("config|help", 2, &in_order(help)).flags("loading stale").about(
-            "server",
-            "5.0.0",
-            "Describes the subcommands",
-        ),
-    ])];
+pub(in crate::command) static HANDLERS: &[Handlers] = &[
+    handle("config|get", get),
+    handle("config|set", set).in_parts(Ports::Endpoint, set_per_server, set_everywhere),
+    handle("config|resetstat", resetstat).on_servers(Ports::All, servers::change_all),
+    handle("config|rewrite", rewrite).on_servers(Ports::Endpoint, servers::change_all),
+];
 
 fn get(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     parameters::get(context, session.databases(context), &args[2..], !session.replies_are_logged, out);
@@ -59,7 +32,7 @@ fn get(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
 
 fn set(Call { session, command, args, context, out, .. }: Call<'_>) -> Answer {
     let ClusterChanges { values, password } = parameters::set(context, &args[2..])?;
-    if let Some(node) = context.node {
+    if let Some(node) = context.node() {
         node.set_data_memory(context.port.settings.server_memory.get().budget().data);
     }
     // The next request may come before the allowance is measured again.

@@ -3,15 +3,15 @@
 //! Names, units and error texts are Redis's where Redis has the setting. All ports of a server share its
 //! settings, because they share a configuration file.
 
-use crate::acl::file::AclFile;
-use crate::command::integer;
-use crate::port::{BACKLOG, PortContext};
-use crate::route::addressing::Addressing;
 use kvorum_cluster::{ClusterSetting, NOTIFY_EVENTS, SETTINGS, SettingValue, SettingValues, ShownRole, Unit};
 use kvorum_config::{
     EventClasses, IMMUTABLE, Password, PortProperties, RedisSetting, RewriteScope, ServerSetting,
     SettingChange, is_secret_setting, parse_cluster_value, show_cluster_value,
 };
+use kvorum_connection::acl::file::AclFile;
+use kvorum_connection::command::integer;
+use kvorum_connection::port::{BACKLOG, PortContext};
+use kvorum_connection::route::addressing::Addressing;
 use kvorum_keyspace::{Args, Error, Outcome, Sink, glob};
 use std::collections::BTreeSet;
 use tracing::warn;
@@ -287,7 +287,7 @@ pub(crate) fn rewrite(context: PortContext<'_>, scope: RewriteScope) -> Outcome 
     let write = || {
         let users = AclFile::new(context.port.server.users.all());
         if kvorum_config::rewrite_users(path, &users.text())? {
-            crate::client::auth::offer::record_file(settings, &users);
+            crate::users::offer::record_file(settings, &users);
         }
         settings.rewrite(path, scope, knows_password, &cluster_values)
     };

@@ -5,13 +5,12 @@ mod large_replies;
 
 use super::*;
 use crate::shard::sessions::{Recorder, forward_replies};
-use crate::{
-    Batch, BatchVerdict, CHUNK_BYTES, MemoryUse, ReadError, ReplySink, Reshard, Served, ShardSession,
-    SinkContents, SubmitError, Waiter,
-};
+use crate::{BatchVerdict, Reshard, ShardSession, SubmitError};
 use kvorum_cluster::{BatchTag, SessionKey, ShardMachine};
 use kvorum_keyspace::command::transaction::Transaction;
 use kvorum_keyspace::{Args, Keyspace, Readable, Sink, Slot, Watched, lookup};
+use kvorum_memory::MemoryUse;
+use kvorum_replica::{Batch, CHUNK_BYTES, ReadError, ReplySink, Served, SinkContents, Waiter};
 use kvorum_resp::Protocol;
 use std::any::Any;
 use std::rc::Rc;

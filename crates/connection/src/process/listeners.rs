@@ -1,0 +1,55 @@
+//! Opens the sockets on which a server or proxy accepts the clients of its endpoint.
+
+use crate::connection::accept::endpoint_listener::open_unix;
+use crate::connection::accept::listener::open_listener;
+use kvorum_config::Config;
+use std::io;
+use std::net::SocketAddr;
+use tokio::net::{TcpListener, UnixListener};
+use tracing::{info, warn};
+
+/// Why clients cannot be served.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    /// The address is in use, or may not be used.
+    #[error("listening on {address}: {source}")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// The server was told to stand alone, and cannot create its cluster.
+    #[error("standalone: {0}")]
+    Standalone(String),
+    /// The server cannot restore its cluster.
+    #[error("restore-from: {0}")]
+    Restore(String),
+    /// The unix socket cannot be opened.
+    #[error("listening on the unix socket {path}: {source}")]
+    UnixSocket {
+        /// Its path.
+        path: String,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+}
+
+/// Opens the configured sockets of a server's or proxy's endpoint on the current runtime.
+pub fn open_listeners(config: &Config) -> Result<(Option<TcpListener>, Option<UnixListener>), ServeError> {
+    let address = SocketAddr::new(config.bind, config.endpoint_port);
+    let is_optional =
+        |error: &io::Error| config.endpoint_port_optional && error.kind() == io::ErrorKind::AddrInUse;
+    let tcp = match (config.endpoint_port > 0).then(|| open_listener(address)).transpose() {
+        Ok(tcp) => tcp.inspect(|_| info!(%address, "serving clients on the endpoint port")),
+        Err(source) if is_optional(&source) => {
+            warn!(%address, "the endpoint port is in use by another process; continuing without it");
+            None
+        }
+        Err(source) => return Err(ServeError::Listen { address, source }),
+    };
+    let mode = config.unix_socket_mode().filter(|_| !config.unixsocket.is_empty());
+    let unix = mode.map(|mode| open_unix(config.unixsocket.as_ref(), mode)).transpose();
+    let unix = unix.map_err(|source| ServeError::UnixSocket { path: config.unixsocket.clone(), source })?;
+    Ok((tcp, unix))
+}
