@@ -148,8 +148,7 @@ impl Generation {
         })
     }
 
-    /// Disconnects the clients, and gives up all that is pending. The empty port and its upstream refer to each
-    /// other, so they are never freed.
+    /// Disconnects the clients, and gives up all that is pending.
     fn retire(self) {
         for client in self.shared.port.clients.all() {
             client.kill();

@@ -80,13 +80,16 @@ fn run(call: Call<'_>, choose: fn(&Handlers) -> Handler) -> Answer {
         None => run_without_service,
     };
     let Call { session, command, args, context, out } = call;
-    match (handler(Call { session, command, args, context, out })?, context.node()) {
-        (Next::Later(later), Some(node)) if later.confirms_author => {
+    match handler(Call { session, command, args, context, out })? {
+        Next::Later(later)
+            if later.confirms_author
+                && let Some(node) = context.node() =>
+        {
             let author = Author::new(&session.client, command, args);
             let node = node.clone();
             later.after(async move { confirm(&author, &node).await }).answer()
         }
-        (next, _) => Ok(next),
+        next => Ok(next),
     }
 }
 

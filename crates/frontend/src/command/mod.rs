@@ -18,7 +18,7 @@ mod session_tests;
 static HANDLERS: &[&[handlers::Handlers]] = &[
     admin::acl::HANDLERS,
     admin::config::HANDLERS,
-    admin::export::HANDLERS,
+    admin::sync::HANDLERS,
     admin::migrate::HANDLERS,
     admin::persistence::HANDLERS,
     admin::server::HANDLERS,

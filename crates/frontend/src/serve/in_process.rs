@@ -22,8 +22,9 @@ pub(crate) fn connect(server: &ServerContext, peer: SocketAddr) -> io::Result<Un
     let stopping = || io::Error::other("the server is shutting down");
     let endpoint = endpoint_of(server).filter(|endpoint| !endpoint.draining.load(Ordering::Acquire));
     let endpoint = endpoint.ok_or_else(stopping)?;
+    let replica = endpoint.replica().ok_or_else(|| io::Error::other("the server is starting"))?;
     // The caller's thread has a low priority, so it must not hold a shard's lock.
-    let runtime = endpoint.replica().ok_or_else(stopping)?.node.runtime_of_first_shard().clone();
+    let runtime = replica.node.runtime_of_first_shard().clone();
     let (client_end, server_end) = UnixStream::pair()?;
     let server_end = server_end.into_std()?;
 

@@ -14,7 +14,7 @@ mod tests;
 
 use self::data_ports::{DataPorts, resources};
 use crate::backend::vacancy::{OpenPorts, PortBackend};
-use crate::command::admin::export::serve_exports;
+use crate::command::admin::sync::serve_exports;
 use crate::command::scripting::script_calls;
 use crate::executor::forwarded::run_forwarded;
 use crate::link::NodeLinks;

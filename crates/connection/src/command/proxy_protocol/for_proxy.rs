@@ -44,7 +44,7 @@ pub const POLL_MARK: &[u8] = b"+";
 pub const FLAGS: &str = "noscript loading stale no_multi no_auth skip_monitor skip_slowlog";
 
 pub(in crate::command) const STATUS: Command =
-    serve("kvorum|status", -2, &by_server(IN_ORDER).or_else(|_| Err(NO_CLUSTER)).uncounted())
+    serve("kvorum|status", -2, &by_server(IN_ORDER).or_else(status_without_cluster).uncounted())
         .flags(FLAGS)
         .usage("[digest [answer [clients]]]")
         .about("connection", "7.4.0", "Reports the cluster's state to a proxy");
@@ -84,7 +84,7 @@ pub struct ProxyConnection {
     /// The questions for the proxy.
     pub questions: Option<Arc<ProxyHandle>>,
     /// It was checked against the limits for untrusted addresses.
-    pub has_passed_limits: bool,
+    has_passed_limits: bool,
     next_message: Option<MessageId>,
     pub(super) feed: FeedConnection,
 }
@@ -328,6 +328,27 @@ fn write_wrapped(call: Option<ForwardedCall>, inner: &RespSink, out: &mut RespSi
         Some((_, text)) if inner.bytes().starts_with(b"-") => out.error(text),
         _ => out.bulk(inner.bytes()),
     }
+}
+
+/// Checks a request for STATUS. Returns false if the client has got an error, and is to be disconnected.
+pub fn admits_status(Call { session, args, context, out, .. }: &mut Call<'_>) -> Result<bool, Error> {
+    if args.len() > 5 {
+        return Err(Error::SYNTAX);
+    }
+    // Each connection of a proxy starts with this command. Its clients' logins must not fill the reserve.
+    if !std::mem::replace(&mut session.proxy.has_passed_limits, true)
+        && !session.client.is_internal.is_on()
+        && let Err(refusal) = context.port.check_untrusted(session.client.peer.ip(), clock::now())
+    {
+        context.port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
+        out.error(refusal.text().as_bytes());
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+fn status_without_cluster(mut call: Call<'_>) -> Answer {
+    if admits_status(&mut call)? { Err(NO_CLUSTER) } else { Ok(Next::Close) }
 }
 
 #[cfg(test)]

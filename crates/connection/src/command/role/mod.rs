@@ -33,7 +33,7 @@ pub trait Role: Send + Sync {
     /// Runs a command that is not one on data, here or on other servers.
     fn run(&self, call: Call<'_>) -> Answer;
 
-    /// When the session may judge a request.
+    /// When the session may judge a request of a client that reaches the whole cluster.
     fn admission(&self, _request: &Request<'_>) -> Admission {
         Admission::Now
     }
@@ -86,7 +86,7 @@ pub struct Request<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Admission {
     Now,
-    /// When the role no longer says this, but at most after the hold time.
+    /// When the role says `Now`. After the hold time, the request fails.
     AfterJoining,
     /// After [`Relay::recheck`], and once the servers have the client's subscriptions.
     AfterRelay,

@@ -39,9 +39,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         true
     }
 
-    /// When the session may judge a request.
+    /// When the session may judge a request. A replica's port holds none here, which saves a call for each request.
     #[inline]
     pub(super) fn admission(&self, args: Args<'_>) -> Admission {
+        if self.session.reach.is_replica() {
+            return Admission::Now;
+        }
         self.session.role.admission(&Request {
             args,
             session: &self.session,
@@ -56,7 +59,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         match admission {
             Admission::Now => true,
             Admission::AfterJoining => {
-                let joined = self.await_cluster(|this| this.admission(args) != Admission::AfterJoining).await;
+                let joined = self.await_cluster(|this| this.admission(args) == Admission::Now).await;
                 joined.inspect_err(|error| self.refuse_and_close(error)).is_ok()
             }
             Admission::AfterRelay => {

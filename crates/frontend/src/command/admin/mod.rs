@@ -2,8 +2,8 @@
 
 pub(crate) mod acl;
 pub(crate) mod config;
-pub(crate) mod export;
 pub(crate) mod export_cut;
 pub(crate) mod migrate;
 pub(crate) mod persistence;
 pub(crate) mod server;
+pub(crate) mod sync;

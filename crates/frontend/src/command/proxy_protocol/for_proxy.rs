@@ -7,35 +7,26 @@ use kvorum_connection::client::Client;
 use kvorum_connection::client::counts::{ClientCounts, ClientReport};
 use kvorum_connection::client::proxies::ProxyHandle;
 use kvorum_connection::command::proxy_protocol::for_proxy::{
-    Access, NO_CLUSTER, POLL_MARK, POLL_TIME, Status, check_attached, reject_old_proxy, to_json,
+    Access, NO_CLUSTER, POLL_MARK, POLL_TIME, Status, admits_status, check_attached, reject_old_proxy,
+    to_json,
 };
 use kvorum_connection::command::session::Session;
 use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, Next, integer, reply};
 use kvorum_connection::port::{Port, ServerContext};
 use kvorum_connection::route::addressing::Addressing;
-use kvorum_connection::stats::clock;
 use kvorum_endpoint::ClusterView;
 use kvorum_keyspace::{Error, Sink};
 use kvorum_node::Node;
 use kvorum_resp::RespSink;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 pub(in crate::command) static HANDLERS: &[Handlers] = &[handle("kvorum|status", status)];
 
-fn status(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
-    if args.len() > 5 {
-        return Err(Error::SYNTAX);
-    }
-    // Each connection of a proxy starts with this command. Its clients' logins must not fill the reserve.
-    if !std::mem::replace(&mut session.proxy.has_passed_limits, true)
-        && !session.client.is_internal.is_on()
-        && let Err(refusal) = context.port.check_untrusted(session.client.peer.ip(), clock::now())
-    {
-        context.port.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
-        out.error(refusal.text().as_bytes());
+fn status(mut call: Call<'_>) -> Answer {
+    if !admits_status(&mut call)? {
         return Ok(Next::Close);
     }
+    let Call { session, args, context, out, .. } = call;
     let node = context.node().ok_or(NO_CLUSTER)?.clone();
     let known = args
         .get(2)
