@@ -4,13 +4,14 @@
 //! or an unanswered write belongs to the generation that began it, which connects to no other cluster.
 
 use super::accounts::Accounts;
+use super::accounts::turns::Turns;
 use super::health::Counters;
+use super::servers::successor::await_successor;
 use super::servers::{Failures, Seeds, Servers};
-use super::successor::await_successor;
-use super::turns::Turns;
 use super::upstream::ClusterUpstream;
-use super::{Shared, follow};
+use crate::Shared;
 use crate::role::ProxyRole;
+use crate::servers::follow;
 use kvorum_config::{Config, usable_memory_bytes};
 use kvorum_connection::client::Flag;
 use kvorum_connection::client::tracking::Tracking;

@@ -7,12 +7,8 @@
 //! Contract: it has no authority of its own. Every connection that carries a command is authenticated as that
 //! command's user, with a password that one of the user's clients has supplied.
 
-mod account;
 mod accounts;
-mod dial;
 mod error;
-mod first_choice;
-mod follow;
 mod generation;
 mod health;
 mod limits;
@@ -21,23 +17,20 @@ mod report;
 mod role;
 mod sentinel;
 mod servers;
-mod successor;
-mod turns;
 mod upstream;
-mod verify;
 
 pub use health::ProxySnapshot;
 pub use health::ProxyStatus;
 
-use self::account::Account;
 use self::accounts::Accounts;
-use self::dial::ServerConnection;
+use self::accounts::account::Account;
+use self::accounts::turns::Turns;
 use self::error::{RETRY_PAUSE, UpstreamError};
 use self::generation::{Blueprint, Generation};
 use self::health::Counters;
 use self::limits::shares;
+use self::servers::dial::ServerConnection;
 use self::servers::{Failures, Seeds, Servers};
-use self::turns::Turns;
 use futures::future::BoxFuture;
 use kvorum_cluster::Mode;
 use kvorum_config::{ClientLimitValues, ConfigError, Password, ProxyConfig};

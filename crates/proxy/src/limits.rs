@@ -1,7 +1,7 @@
 //! The proxy's limits for clients: its shares of files and memory, and the settings that it takes from the servers.
 
 use super::Shared;
-use super::account::Account;
+use super::accounts::account::Account;
 use kvorum_config::{MemoryLimit, usable_memory_bytes};
 use kvorum_connection::command::proxy_protocol::for_proxy::Status;
 use kvorum_connection::limits::allowance::{Resources, Shares};

@@ -4,9 +4,9 @@
 //! while no user is logged in, because the proxy needs a user's connection to send them.
 
 use super::Shared;
-use super::account::Account;
-use super::dial::ServerConnection;
+use super::accounts::account::Account;
 use super::error::{Retries, UpstreamError};
+use super::servers::dial::ServerConnection;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;

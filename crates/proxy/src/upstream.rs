@@ -1,11 +1,11 @@
 //! Connects the sessions of the proxy's port to the accounts of their users.
 
 use super::Shared;
-use super::account::Account;
+use super::accounts::account::Account;
+use super::accounts::turns::Party;
 use super::error::{Retries, UpstreamError};
 use super::pubsub::feed::FlushTimeout;
 use super::pubsub::monitor::Monitoring;
-use super::turns::Party;
 use crate::role::upstream::{MessageOrigin, Upstream};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};

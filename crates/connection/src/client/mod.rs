@@ -285,6 +285,10 @@ impl Clients {
         self.live.lock().len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// Memory of all connections, in bytes.
     pub fn memory_bytes(&self) -> u64 {
         let one = |client: &Arc<Client>| client.memory_bytes() as u64;

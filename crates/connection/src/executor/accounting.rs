@@ -95,6 +95,10 @@ impl CommandRuns {
         self.0.iter().map(|(_, times)| times).sum()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// Keeps the first `n` commands.
     pub fn truncate(&mut self, mut n: usize) {
         self.0.retain_mut(|(_, times)| {

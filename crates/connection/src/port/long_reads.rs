@@ -91,6 +91,10 @@ impl LongReads {
         self.0.lock().iter().filter(|read| read.strong_count() > 0).count()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     pub fn longest(&self) -> Option<UnfinishedRead> {
         let oldest = self.0.lock().iter().find_map(Weak::upgrade)?;
         Some(UnfinishedRead { command: oldest.command, time: clock::since(oldest.began) })

@@ -149,7 +149,7 @@ impl Port {
         self.number != 0
             || !self.settings.start.unixsocket.is_empty()
             || self.stats.connections_received.load(Ordering::Relaxed) > 0
-            || self.clients.len() > 0
+            || !self.clients.is_empty()
     }
 
     /// Admits a connection, or says why not. An admitted one counts until [`Port::leave`].

@@ -134,6 +134,10 @@ impl SlowLog {
         self.0.lock().list.len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// Removes all entries; their numbers are not used again.
     pub fn reset(&self) {
         self.0.lock().list.clear();

@@ -18,7 +18,7 @@ use kvorum_connection::port::state::PortState;
 use kvorum_connection::port::{PortContext, ServerContext};
 use kvorum_connection::stats::keyspace::KeyspaceStats;
 use kvorum_keyspace::Slot;
-use kvorum_node::{ChangeListener, Node, Shard};
+use kvorum_node::{Node, Shard};
 use kvorum_replica::{Batch, LeaderTransferError, Publication, ReadError};
 use parking_lot::RwLock;
 use std::any::Any;

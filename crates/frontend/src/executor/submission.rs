@@ -5,7 +5,7 @@ use crate::backend::node::{failure_of, script_flags};
 use kvorum_cluster::ShardId;
 use kvorum_connection::executor::submission::Submission;
 use kvorum_connection::limits::allowance::Allowance;
-use kvorum_connection::port::backend::{Backend, Failure, own};
+use kvorum_connection::port::backend::{Failure, own};
 use kvorum_connection::port::outcome::BatchOutcome;
 use kvorum_connection::port::pause::ScriptFlags;
 use kvorum_keyspace::Slot;

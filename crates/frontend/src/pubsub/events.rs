@@ -202,7 +202,7 @@ fn holds_changes(server: &ServerContext) -> bool {
 
 fn has_endpoint_listeners(server: &ServerContext) -> bool {
     let endpoint = server.all_ports.endpoint();
-    endpoint.is_some_and(|endpoint| endpoint.port().clients.len() > 0)
+    endpoint.is_some_and(|endpoint| !endpoint.port().clients.is_empty())
         || server.channels.has_remote_subscribers()
 }
 

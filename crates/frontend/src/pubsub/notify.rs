@@ -74,7 +74,7 @@ pub(crate) fn for_each_notification(settings: &Settings, effect: &Effect, send: 
 
 /// Sends messages about these changes to the subscribers of the port, if the setting asks for them.
 pub(crate) fn announce(port: &Port, effects: &[Effect]) {
-    if port.clients.len() == 0 {
+    if port.clients.is_empty() {
         return;
     }
     for effect in effects {

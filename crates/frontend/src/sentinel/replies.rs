@@ -3,7 +3,6 @@
 use super::scene::{Master, SentinelView, Tunables, millis};
 use kvorum_cluster::{Address, Replica, ServerId};
 use kvorum_connection::sentinel::replies::{Contact, Head, Standing, Summary};
-use kvorum_keyspace::Sink;
 use kvorum_node::Peer;
 use kvorum_resp::RespSink;
 

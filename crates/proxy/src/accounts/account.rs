@@ -3,14 +3,14 @@
 //! All clients of the user share it. Their administrative commands and pub/sub traffic go to one *home*
 //! server, which changes only when that server fails.
 
-use super::Shared;
-use super::dial::{STEP_TIMEOUT, ServerConnection};
-use super::error::{Retries, UpstreamError};
-use super::follow::Followed;
-use super::pubsub::feed::Feed;
-use super::pubsub::monitor::MonitorFeed;
-use super::pubsub::publish::Publisher;
+use crate::Shared;
+use crate::error::{Retries, UpstreamError};
+use crate::pubsub::feed::Feed;
+use crate::pubsub::monitor::MonitorFeed;
+use crate::pubsub::publish::Publisher;
 use crate::role::upstream::MessageOrigin;
+use crate::servers::dial::{STEP_TIMEOUT, ServerConnection};
+use crate::servers::follow::Followed;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Address, ShardId};
 use kvorum_config::Password;
@@ -35,32 +35,32 @@ const MAX_IDLE: usize = 4;
 
 /// How many idle connections remain when one is taken. A full server would not let the user replace them.
 #[derive(Clone, Copy)]
-pub(super) enum Kept {
+pub(crate) enum Kept {
     None = 0,
     ForCommands = 1,
 }
 
-pub(super) struct Account {
-    pub(super) shared: Arc<Shared>,
-    pub(super) name: Vec<u8>,
+pub(crate) struct Account {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) name: Vec<u8>,
     /// Newest first. Each verification makes a new `Arc`, so that a delayed rejection cannot undo it.
     passwords: Mutex<Vec<Arc<Password>>>,
-    pub(super) followed: watch::Sender<Followed>,
+    pub(crate) followed: watch::Sender<Followed>,
     /// Authenticated connections to the home server's endpoint.
     idle: Mutex<Vec<ServerConnection>>,
     router: Mutex<Option<Router>>,
-    pub(super) publisher: Publisher,
-    pub(super) feed: Feed,
-    pub(super) monitors: Mutex<Weak<MonitorFeed>>,
+    pub(crate) publisher: Publisher,
+    pub(crate) feed: Feed,
+    pub(crate) monitors: Mutex<Weak<MonitorFeed>>,
     /// Its clients, when they were last counted.
-    pub(super) clients: Mutex<ClientReport>,
+    pub(crate) clients: Mutex<ClientReport>,
     /// Notified whenever a followed server answers.
-    pub(super) heartbeat: Notify,
-    pub(super) closed: CancellationToken,
+    pub(crate) heartbeat: Notify,
+    pub(crate) closed: CancellationToken,
 }
 
 impl Account {
-    pub(super) fn new(shared: &Arc<Shared>, name: &[u8]) -> Arc<Account> {
+    pub(crate) fn new(shared: &Arc<Shared>, name: &[u8]) -> Arc<Account> {
         Arc::new(Account {
             shared: Arc::clone(shared),
             name: name.to_vec(),
@@ -78,38 +78,38 @@ impl Account {
     }
 
     /// Runs a task until the account closes.
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         tokio::spawn(self.closed.clone().run_until_cancelled_owned(task));
     }
 
     /// Ends the tasks and connections, and forgets the passwords.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.closed.cancel();
         self.passwords.lock().clear();
         self.release_connections();
     }
 
     /// Closes the links and idle connections. They reopen on demand.
-    pub(super) fn release_connections(&self) {
+    pub(crate) fn release_connections(&self) {
         self.router.lock().take();
         self.idle.lock().clear();
     }
 
     /// Whether it is in use even if no client is logged in as its user.
-    pub(super) fn carries_messages(&self) -> bool {
+    pub(crate) fn carries_messages(&self) -> bool {
         !self.publisher.is_empty() || !self.feed.is_empty() || self.monitors.lock().strong_count() > 0
     }
 
-    pub(super) fn has_password(&self, password: &Password) -> bool {
+    pub(crate) fn has_password(&self, password: &Password) -> bool {
         self.passwords.lock().iter().any(|other| **other == *password)
     }
 
-    pub(super) fn has_any_password(&self) -> bool {
+    pub(crate) fn has_any_password(&self) -> bool {
         !self.passwords.lock().is_empty()
     }
 
     /// Keeps a password that a server has just accepted.
-    pub(super) fn add_password(&self, password: Password) {
+    pub(crate) fn add_password(&self, password: Password) {
         let mut passwords = self.passwords.lock();
         passwords.retain(|other| **other != password);
         passwords.insert(0, Arc::new(password));
@@ -117,7 +117,7 @@ impl Account {
     }
 
     /// Authenticates a new connection as this user. Passwords that no longer work are forgotten.
-    pub(super) async fn authenticate(&self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
+    pub(crate) async fn authenticate(&self, connection: &mut ServerConnection) -> Result<(), UpstreamError> {
         if self.name == DEFAULT && !connection.status.needs_login {
             return Ok(());
         }
@@ -150,7 +150,7 @@ impl Account {
     }
 
     /// A connection for messages, which may keep it for long. Server commands get theirs first.
-    pub(super) async fn take_dedicated(&self) -> Result<ServerConnection, UpstreamError> {
+    pub(crate) async fn take_dedicated(&self) -> Result<ServerConnection, UpstreamError> {
         let home = self.home().await?;
         if !self.idle.lock().iter().any(|idle| idle.address == home) {
             self.refresh().await?;
@@ -163,7 +163,7 @@ impl Account {
     }
 
     /// A connection for one server command. Waits through a failover.
-    pub(super) async fn await_connection(
+    pub(crate) async fn await_connection(
         &self,
         retries: &Retries,
     ) -> Result<ServerConnection, UpstreamError> {
@@ -197,14 +197,14 @@ impl Account {
     }
 
     /// Keeps a connection that has no pending reply and no subscription.
-    pub(super) fn put_back(&self, connection: ServerConnection) {
+    pub(crate) fn put_back(&self, connection: ServerConnection) {
         let mut idle = self.idle.lock();
         if idle.len() < MAX_IDLE {
             idle.push(connection);
         }
     }
 
-    pub(super) fn has_spare(&self) -> bool {
+    pub(crate) fn has_spare(&self) -> bool {
         !self.idle.lock().is_empty()
     }
 
@@ -224,7 +224,7 @@ impl Account {
     }
 
     /// Fetches the user's current rules.
-    pub(super) async fn refresh(&self) -> Result<(), UpstreamError> {
+    pub(crate) async fn refresh(&self) -> Result<(), UpstreamError> {
         self.take_connection(Kept::None).await.map(|connection| self.put_back(connection))
     }
 
@@ -241,7 +241,7 @@ impl Account {
 
     /// Runs `work` on a connection to `address`. Gives up when another server becomes the home server, or
     /// when there is none for the hold time. A slow command on a healthy server has no timeout.
-    pub(super) async fn while_home_is<T>(
+    pub(crate) async fn while_home_is<T>(
         &self,
         address: &Address,
         work: impl Future<Output = Result<T, UpstreamError>>,
@@ -268,7 +268,7 @@ impl Account {
     }
 
     /// The user's router. It links to all leaders at once, because the password may not work later.
-    pub(super) fn router(self: &Arc<Self>) -> Option<Router> {
+    pub(crate) fn router(self: &Arc<Self>) -> Option<Router> {
         let mut router = self.router.lock();
         if router.is_none() && !self.closed.is_cancelled() {
             let views = self.shared.servers.views.subscribe();

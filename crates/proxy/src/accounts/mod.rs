@@ -3,8 +3,13 @@
 //! Contract: the port's [`Users`](kvorum_connection::client::auth::Users) contain exactly the users with an [`Account`], without
 //! password hashes. While `default` has no account, it appears as a user that needs a password.
 
-use super::account::Account;
-use super::{Shared, follow};
+pub(crate) mod account;
+pub(crate) mod turns;
+pub(crate) mod verify;
+
+use crate::Shared;
+use crate::accounts::account::Account;
+use crate::servers::follow;
 use kvorum_cluster::{StoredUser, StoredUsers};
 use kvorum_config::Password;
 use kvorum_connection::acl::{DEFAULT, to_text};
@@ -21,7 +26,7 @@ use tracing::info;
 /// An account closes when its user has had no client for this long.
 const UNUSED_AFTER: Duration = Duration::from_secs(5);
 
-pub(super) struct Accounts {
+pub(crate) struct Accounts {
     port: Arc<Port>,
     entries: Mutex<Entries>,
 }
@@ -37,25 +42,25 @@ struct Entry {
 }
 
 impl Accounts {
-    pub(super) fn new(port: &Arc<Port>) -> Accounts {
+    pub(crate) fn new(port: &Arc<Port>) -> Accounts {
         Accounts { port: Arc::clone(port), entries: Mutex::default() }
     }
 
-    pub(super) fn get(&self, name: &[u8]) -> Option<Arc<Account>> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<Arc<Account>> {
         self.entries.lock().get(name).map(|entry| Arc::clone(&entry.account))
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<Account>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Account>> {
         self.entries.lock().values().map(|entry| Arc::clone(&entry.account)).collect()
     }
 
     /// The topology version of a user's known rules. A server with a lower one may have outdated passwords.
-    pub(super) fn version_of(&self, name: &[u8]) -> u64 {
+    pub(crate) fn version_of(&self, name: &[u8]) -> u64 {
         self.entries.lock().get(name).map_or(0, |entry| entry.version)
     }
 
     /// Opens or renews the account of a user that a server has just admitted.
-    pub(super) fn open(
+    pub(crate) fn open(
         &self,
         shared: &Arc<Shared>,
         name: &[u8],
@@ -85,7 +90,7 @@ impl Accounts {
     }
 
     /// Applies a user's rules, unless newer ones are known.
-    pub(super) fn record(&self, name: &[u8], user: &StoredUser, version: u64) {
+    pub(crate) fn record(&self, name: &[u8], user: &StoredUser, version: u64) {
         let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(name).filter(|entry| entry.version <= version) else { return };
         entry.version = version;
@@ -96,7 +101,7 @@ impl Accounts {
     }
 
     /// Ends the startup phase, in which it is unknown whether clients need a password.
-    pub(super) fn mark_known(&self) {
+    pub(crate) fn mark_known(&self) {
         if self.port.server.users.are_unknown() {
             self.apply(&self.entries.lock());
         }
@@ -104,7 +109,7 @@ impl Accounts {
 
     /// Closes an account whose passwords no longer work, and disconnects its clients. It stays open if a client has
     /// logged in since.
-    pub(super) fn revoke(&self, account: &Account) {
+    pub(crate) fn revoke(&self, account: &Account) {
         let mut entries = self.entries.lock();
         let is_current =
             entries.get(&account.name).is_some_and(|entry| std::ptr::eq(&*entry.account, account));
@@ -124,7 +129,7 @@ impl Accounts {
     }
 
     /// Closes all accounts, and forgets their users.
-    pub(super) fn close_all(&self) {
+    pub(crate) fn close_all(&self) {
         let mut entries = self.entries.lock();
         for entry in std::mem::take(&mut *entries).into_values() {
             entry.account.close();
@@ -133,7 +138,7 @@ impl Accounts {
     }
 
     /// Counts each account's clients. The first account also gets the tracking table, which all users share.
-    pub(super) fn count_clients(&self) {
+    pub(crate) fn count_clients(&self) {
         let is_open = !self.port.server.users.needs_login();
         let mut by_user: BTreeMap<Vec<u8>, ClientCounts> = BTreeMap::new();
         for client in self.port.clients.all() {
@@ -150,12 +155,12 @@ impl Accounts {
         }
     }
 
-    pub(super) fn is_first(&self, name: &[u8]) -> bool {
+    pub(crate) fn is_first(&self, name: &[u8]) -> bool {
         self.entries.lock().keys().next().is_some_and(|first| first == name)
     }
 
     /// Closes the accounts without clients. That of a `default` user without a password only loses its links.
-    pub(super) fn close_unused(&self) {
+    pub(crate) fn close_unused(&self) {
         self.count_clients();
         let is_open = !self.port.server.users.needs_login();
         let mut entries = self.entries.lock();
@@ -182,7 +187,7 @@ impl Accounts {
     }
 
     /// The account for a client's command. Using it keeps it open, however briefly the client stays.
-    pub(super) fn touch(&self, name: &[u8]) -> Option<Arc<Account>> {
+    pub(crate) fn touch(&self, name: &[u8]) -> Option<Arc<Account>> {
         let mut entries = self.entries.lock();
         let entry = entries.get_mut(name)?;
         entry.last_used = Instant::now();

@@ -3,8 +3,8 @@
 //! Leaked clients keep sending INFO, and all log in again at the same moment. Without a limit, each would open a
 //! connection, and together they would fill a server. Instead they wait behind each other.
 
-use super::Shared;
-use super::error::{Retries, UpstreamError};
+use crate::Shared;
+use crate::error::{Retries, UpstreamError};
 use kvorum_connection::client::Client;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -24,7 +24,7 @@ const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// Who waits in one queue.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(super) enum Party {
+pub(crate) enum Party {
     /// The server commands of the clients with one address and name.
     Application(IpAddr, Vec<u8>),
     /// All server commands of a user, against leaks that have many names.
@@ -34,7 +34,7 @@ pub(super) enum Party {
 }
 
 impl Party {
-    pub(super) fn of(client: &Client) -> Party {
+    pub(crate) fn of(client: &Client) -> Party {
         Party::Application(client.peer.ip(), client.name())
     }
 
@@ -48,7 +48,7 @@ impl Party {
 }
 
 #[derive(Default)]
-pub(super) struct Turns(Mutex<HashMap<Party, Weak<Queue>>>);
+pub(crate) struct Turns(Mutex<HashMap<Party, Weak<Queue>>>);
 
 struct Queue {
     free: Arc<Semaphore>,
@@ -58,7 +58,7 @@ struct Queue {
 }
 
 /// Dropping it lets the next client continue.
-pub(super) struct Turn {
+pub(crate) struct Turn {
     _queue: Arc<Queue>,
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -89,7 +89,7 @@ impl Turns {
         })
     }
 
-    pub(super) fn forget_unused(&self) {
+    pub(crate) fn forget_unused(&self) {
         self.0.lock().retain(|_, queue| queue.strong_count() > 0);
     }
 }
@@ -106,7 +106,7 @@ impl Queue {
 
 impl Shared {
     /// Waits for a turn. Gives up only if the hold time is over and no server answers.
-    pub(super) async fn await_turn(&self, party: Party, retries: &Retries) -> Result<Turn, UpstreamError> {
+    pub(crate) async fn await_turn(&self, party: Party, retries: &Retries) -> Result<Turn, UpstreamError> {
         let mut turn = pin!(self.turns.take(party));
         loop {
             if let Ok(turn) = timeout(CHECK_INTERVAL, &mut turn).await {

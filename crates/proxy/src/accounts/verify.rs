@@ -3,9 +3,9 @@
 //! Concurrent attempts use separate connections, so a server's pause after a wrong password delays only the
 //! clients that try the same one.
 
-use super::Shared;
-use super::error::{Retries, UpstreamError};
-use super::turns::Party;
+use crate::Shared;
+use crate::accounts::turns::Party;
+use crate::error::{Retries, UpstreamError};
 use kvorum_config::Password;
 use kvorum_connection::acl::Hash;
 use kvorum_connection::client::Client;
@@ -19,7 +19,7 @@ const MAX_ARGUMENT_BYTES: usize = 16 << 10;
 
 impl Shared {
     /// Returns whether the cluster accepts the password. If so, the user has an account afterwards.
-    pub(super) async fn verify_password(
+    pub(crate) async fn verify_password(
         self: &Arc<Self>,
         client: &Client,
         name: &[u8],

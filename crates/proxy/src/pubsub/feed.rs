@@ -4,9 +4,9 @@
 //! clients never waits, so a slow one delays no other. After a lost connection, the feed resumes at its cursor on
 //! any server, which replays what was missed or reports a gap.
 
-use crate::account::Account;
-use crate::dial::ServerConnection;
+use crate::accounts::account::Account;
 use crate::error::{RETRY_PAUSE, UpstreamError};
+use crate::servers::dial::ServerConnection;
 use bytes::Bytes;
 use kvorum_connection::client::Client;
 use kvorum_connection::client::pubsub::gaps::Gap;

@@ -4,10 +4,10 @@
 //! MONITOR continues on the next home server, without the commands in between.
 
 use crate::Shared;
-use crate::account::Account;
-use crate::dial::ServerConnection;
+use crate::accounts::account::Account;
+use crate::accounts::turns::Party;
 use crate::error::{RETRY_PAUSE, Retries, UpstreamError};
-use crate::turns::Party;
+use crate::servers::dial::ServerConnection;
 use crate::upstream::Purpose;
 use kvorum_connection::client::Client;
 use kvorum_connection::client::monitor::OUTBOX_BYTES;

@@ -4,10 +4,10 @@
 //! already have. So a message is resent until a server has confirmed it, and from feature level 4 until that server
 //! has passed it on to the others. A message that is given up keeps its number, which shows the servers the gap.
 
-use crate::account::Account;
-use crate::dial::ServerConnection;
+use crate::accounts::account::Account;
 use crate::error::{RETRY_PAUSE, UpstreamError};
 use crate::role::upstream::MessageOrigin;
+use crate::servers::dial::ServerConnection;
 use kvorum_connection::route::UNKNOWN;
 use kvorum_endpoint::ClientGeneration;
 use kvorum_keyspace::Error;

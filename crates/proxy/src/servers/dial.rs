@@ -1,6 +1,6 @@
 //! Opens connections to servers. Host names are resolved and TLS files are checked for every connection.
 
-use super::error::UpstreamError;
+use crate::error::UpstreamError;
 use kvorum_cluster::Address;
 use kvorum_config::UpstreamTls;
 use kvorum_connection::client::counts::ClientReport;
@@ -21,26 +21,26 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 /// The timeout for each step of a handshake. It exceeds a server's longest pause after a wrong password.
-pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A server counts as hung when the reply to a long poll is this late.
 const POLL_GRACE: Duration = Duration::from_secs(1);
 /// Keeps idle subscriptions alive in NAT tables.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The TLS configuration for connections to servers.
-pub(super) struct ReloadingDialer {
+pub(crate) struct ReloadingDialer {
     files: UpstreamTls,
     /// The last usable configuration, and the contents of the files when they were last tried.
     loaded: Mutex<(Dialer, Vec<Vec<u8>>)>,
 }
 
 impl ReloadingDialer {
-    pub(super) fn new(files: UpstreamTls) -> Result<ReloadingDialer, TlsError> {
+    pub(crate) fn new(files: UpstreamTls) -> Result<ReloadingDialer, TlsError> {
         let contents = read_files(&files);
         Ok(ReloadingDialer { loaded: Mutex::new((load(&files)?, contents)), files })
     }
 
-    pub(super) fn current(&self) -> Dialer {
+    pub(crate) fn current(&self) -> Dialer {
         let (dialer, tried) = &mut *self.loaded.lock();
         let contents = read_files(&self.files);
         if contents != *tried {
@@ -86,18 +86,18 @@ async fn dial(address: &Address, tls: Option<&ReloadingDialer>) -> io::Result<St
 }
 
 /// A RESP2 connection to a client port of a server.
-pub(super) struct ServerConnection {
-    pub(super) address: Address,
-    pub(super) resp: Client,
+pub(crate) struct ServerConnection {
+    pub(crate) address: Address,
+    pub(crate) resp: Client,
     /// The last status that the server sent.
-    pub(super) status: Status,
+    pub(crate) status: Status,
     /// Identifies `status` in a long poll.
     digest: String,
 }
 
 impl ServerConnection {
     /// Connects, and reads the server's status. `reply_bytes` limits each reply.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         address: Address,
         tls: Option<&ReloadingDialer>,
         reply_bytes: usize,
@@ -110,14 +110,14 @@ impl ServerConnection {
     }
 
     /// Runs a command that a healthy server answers promptly.
-    pub(super) async fn step(&mut self, args: &[&[u8]]) -> Result<Reply, UpstreamError> {
+    pub(crate) async fn step(&mut self, args: &[&[u8]]) -> Result<Reply, UpstreamError> {
         self.resp.queue(args);
         Ok(timeout(STEP_TIMEOUT, self.resp.read_reply()).await??)
     }
 
     /// Sends the queued commands and reads one reply, which may be an error reply. Cancel-safe while no
     /// command is queued.
-    pub(super) async fn next_reply(&mut self) -> Result<Result<Reply, Error>, UpstreamError> {
+    pub(crate) async fn next_reply(&mut self) -> Result<Result<Reply, Error>, UpstreamError> {
         match self.resp.read_reply().await.map_err(UpstreamError::from) {
             Err(UpstreamError::Rejected(reply)) => Ok(Err(Error::one_line(reply.as_bytes().to_vec()))),
             outcome => outcome.map(Ok),
@@ -126,7 +126,7 @@ impl ServerConnection {
 
     /// Returns whether the server accepts the password. If so, `status` describes the user. ACL LOG shows a failure
     /// with the `client` that has supplied the password.
-    pub(super) async fn authenticate(
+    pub(crate) async fn authenticate(
         &mut self,
         client: Option<&kvorum_connection::client::Client>,
         user: &[u8],
@@ -142,18 +142,18 @@ impl ServerConnection {
     }
 
     /// Moves the connection to the server's endpoint.
-    pub(super) async fn attach(&mut self) -> Result<(), UpstreamError> {
+    pub(crate) async fn attach(&mut self) -> Result<(), UpstreamError> {
         self.step(&[b"KVORUM", b"ATTACH"]).await.map(drop)
     }
 
     /// Reads the current status.
-    pub(super) async fn refresh(&mut self) -> Result<(), UpstreamError> {
+    pub(crate) async fn refresh(&mut self) -> Result<(), UpstreamError> {
         (self.digest, self.status) = parse_status(&self.step(&[b"KVORUM", b"STATUS"]).await?)?;
         Ok(())
     }
 
     /// The server must [take such reports](Status::takes_client_reports). It answers as promptly as after a poll.
-    pub(super) async fn report_clients(&mut self, report: ClientReport) -> Result<(), UpstreamError> {
+    pub(crate) async fn report_clients(&mut self, report: ClientReport) -> Result<(), UpstreamError> {
         let json = serde_json::to_vec(&report).expect("it has only numbers");
         self.resp.queue(&[&b"KVORUM"[..], b"CLIENTS", &json]);
         timeout(POLL_TIME + POLL_GRACE, self.resp.read_reply()).await??;
@@ -163,7 +163,7 @@ impl ServerConnection {
     /// Waits until the status changes, the server has a question about this proxy's clients, or the poll time
     /// is over. `report` has the answer to the previous question and the number of clients. Returns the next
     /// question, which is empty if there is none. A connection with an empty report gets no questions.
-    pub(super) async fn poll(&mut self, report: &[&[u8]]) -> Result<Vec<u8>, UpstreamError> {
+    pub(crate) async fn poll(&mut self, report: &[&[u8]]) -> Result<Vec<u8>, UpstreamError> {
         let args = [&b"KVORUM"[..], b"STATUS", &[POLL_MARK, self.digest.as_bytes()].concat()];
         self.resp.queue(&[&args[..], report].concat());
         let reply = timeout(POLL_TIME + POLL_GRACE, self.resp.read_reply()).await??;

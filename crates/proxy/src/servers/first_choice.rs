@@ -2,8 +2,8 @@
 //!
 //! Contract: it sends no password, and never guesses between two clusters that accept writes.
 
-use super::error::UpstreamError;
-use super::servers::{Failures, Servers};
+use crate::error::UpstreamError;
+use crate::servers::{Failures, Servers};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::Address;
@@ -42,7 +42,7 @@ impl Standing {
 }
 
 /// Returns the ID of the cluster.
-pub(super) async fn ask_seeds(servers: &Servers) -> Result<String, Failures> {
+pub(crate) async fn ask_seeds(servers: &Servers) -> Result<String, Failures> {
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     let ask = async |address: Address| (address.clone(), servers.open(address).await);
     let mut asked = FuturesUnordered::from_iter(servers.candidates().into_iter().map(ask));

@@ -3,11 +3,11 @@
 //! Each account follows two servers, so that a hung leader cannot hide its successor. One more connection
 //! needs no password; it discovers the cluster and determines readiness.
 
-use super::Shared;
-use super::account::Account;
-use super::dial::{STEP_TIMEOUT, ServerConnection};
-use super::error::{RETRY_PAUSE, UpstreamError};
-use super::servers::Failures;
+use crate::Shared;
+use crate::accounts::account::Account;
+use crate::error::{RETRY_PAUSE, UpstreamError};
+use crate::servers::Failures;
+use crate::servers::dial::{STEP_TIMEOUT, ServerConnection};
 use kvorum_cluster::Address;
 use kvorum_connection::acl::DEFAULT;
 use kvorum_connection::client::counts::ClientCounts;
@@ -24,7 +24,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(400);
 
 /// The servers that an account follows.
 #[derive(Clone, PartialEq, Default)]
-pub(super) struct Followed {
+pub(crate) struct Followed {
     servers: [Option<FollowedServer>; 2],
     /// The index of the home server.
     home: usize,
@@ -38,15 +38,15 @@ struct FollowedServer {
 }
 
 impl Followed {
-    pub(super) fn home(&self) -> Option<&Address> {
+    pub(crate) fn home(&self) -> Option<&Address> {
         self.servers[self.home].as_ref().map(|server| &server.address)
     }
 
-    pub(super) fn is_home(&self, server_id: &str) -> bool {
+    pub(crate) fn is_home(&self, server_id: &str) -> bool {
         self.servers[self.home].as_ref().is_some_and(|server| server.id == server_id)
     }
 
-    pub(super) fn has_majority(&self) -> bool {
+    pub(crate) fn has_majority(&self) -> bool {
         self.servers.iter().flatten().any(|server| !server.is_partitioned)
     }
 
@@ -68,7 +68,7 @@ impl Followed {
 }
 
 /// Starts both connections of a new account.
-pub(super) fn start(account: &Arc<Account>) {
+pub(crate) fn start(account: &Arc<Account>) {
     for index in 0..2 {
         account.spawn(Follower { account: Arc::clone(account), index }.run());
     }
@@ -76,7 +76,7 @@ pub(super) fn start(account: &Arc<Account>) {
 
 impl Account {
     /// Waits until a server has answered one of the account's long polls, or the account has closed.
-    pub(super) async fn await_heartbeat(&self) -> Result<(), UpstreamError> {
+    pub(crate) async fn await_heartbeat(&self) -> Result<(), UpstreamError> {
         timeout(STEP_TIMEOUT, self.closed.run_until_cancelled(self.heartbeat.notified())).await?;
         Ok(())
     }
@@ -215,7 +215,7 @@ impl Follower {
 }
 
 /// Discovers the cluster, and keeps [`Shared::contact`] current.
-pub(super) async fn discover(shared: Arc<Shared>) {
+pub(crate) async fn discover(shared: Arc<Shared>) {
     let mut logged = None;
     loop {
         let failures = match shared.servers.connect_any(|_| true).await {

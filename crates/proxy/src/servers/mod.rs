@@ -3,8 +3,13 @@
 //! Contract: the cluster never changes once it is known. A connection to any other cluster is closed before it carries
 //! a password.
 
-use super::dial::{ReloadingDialer, ServerConnection};
-use super::error::UpstreamError;
+pub(crate) mod dial;
+pub(crate) mod first_choice;
+pub(crate) mod follow;
+pub(crate) mod successor;
+
+use crate::error::UpstreamError;
+use crate::servers::dial::{ReloadingDialer, ServerConnection};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kvorum_cluster::{Address, FeatureLevel, UnservedLevel};
@@ -24,21 +29,21 @@ use tokio_util::sync::CancellationToken;
 const STAGGER: Duration = Duration::from_millis(200);
 
 /// How the proxy reaches servers, whichever cluster they belong to.
-pub(super) struct Seeds {
+pub(crate) struct Seeds {
     configured: Vec<Address>,
-    pub(super) addresses: PeerAddresses,
-    pub(super) tls: Option<ReloadingDialer>,
+    pub(crate) addresses: PeerAddresses,
+    pub(crate) tls: Option<ReloadingDialer>,
 }
 
 impl Seeds {
-    pub(super) fn new(config: ProxyConfig) -> Result<Seeds, TlsError> {
+    pub(crate) fn new(config: ProxyConfig) -> Result<Seeds, TlsError> {
         let tls = config.tls.map(ReloadingDialer::new).transpose()?;
         Ok(Seeds { configured: config.seeds, addresses: config.addresses, tls })
     }
 }
 
-pub(super) struct Servers {
-    pub(super) seeds: Arc<Seeds>,
+pub(crate) struct Servers {
+    pub(crate) seeds: Arc<Seeds>,
     allowance: Arc<Allowance>,
     cluster_id: OnceLock<String>,
     /// Cancelled when the proxy has switched to the cluster's successor.
@@ -46,16 +51,16 @@ pub(super) struct Servers {
     /// The members' base ports in order of preference. It starts out random, to spread proxies over servers.
     members: Mutex<Vec<Address>>,
     /// The merged views of all followed servers.
-    pub(super) views: watch::Sender<Option<Arc<ClusterView>>>,
+    pub(crate) views: watch::Sender<Option<Arc<ClusterView>>>,
 }
 
 /// Why each server was unusable.
 #[derive(Clone, Default)]
-pub(super) struct Failures(pub(super) Vec<(Address, UpstreamError)>);
+pub(crate) struct Failures(pub(crate) Vec<(Address, UpstreamError)>);
 
 impl Failures {
     /// At least one line, in a stable order.
-    pub(super) fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         let mut lines: Vec<String> =
             self.0.iter().map(|(address, error)| format!("{address}: {error}")).collect();
         lines.sort();
@@ -74,8 +79,8 @@ impl From<Failures> for UpstreamError {
 }
 
 impl Servers {
-    /// Without an ID, the seeds [determine](crate::first_choice) the cluster.
-    pub(super) fn new(seeds: Arc<Seeds>, cluster_id: Option<String>, allowance: Arc<Allowance>) -> Servers {
+    /// Without an ID, the seeds [determine](crate::servers::first_choice) the cluster.
+    pub(crate) fn new(seeds: Arc<Seeds>, cluster_id: Option<String>, allowance: Arc<Allowance>) -> Servers {
         Servers {
             seeds,
             allowance,
@@ -86,32 +91,32 @@ impl Servers {
         }
     }
 
-    pub(super) fn cluster_id(&self) -> Option<&str> {
+    pub(crate) fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.get().map(String::as_str)
     }
 
-    pub(super) fn is_seed(&self, address: &Address) -> bool {
+    pub(crate) fn is_seed(&self, address: &Address) -> bool {
         self.seeds.configured.contains(address)
     }
 
     /// The members in order of preference, and then the other seeds.
-    pub(super) fn candidates(&self) -> Vec<Address> {
+    pub(crate) fn candidates(&self) -> Vec<Address> {
         let members = self.members.lock();
         let seeds = self.seeds.configured.iter().filter(|seed| !members.contains(seed));
         members.iter().chain(seeds).cloned().collect()
     }
 
     /// Fails all further attempts to connect, so that nothing reaches the cluster even if it returns.
-    pub(super) fn retire(&self) {
+    pub(crate) fn retire(&self) {
         self.retired.cancel();
     }
 
-    pub(super) fn view(&self) -> Option<Arc<ClusterView>> {
+    pub(crate) fn view(&self) -> Option<Arc<ClusterView>> {
         self.views.borrow().clone()
     }
 
     /// Merges a server's view into the known one.
-    pub(super) fn record(&self, view: &ClusterView) {
+    pub(crate) fn record(&self, view: &ClusterView) {
         self.views.send_if_modified(|known| {
             let merged = known.as_ref().map_or_else(|| view.clone(), |known| known.merged(view));
             if known.as_deref() == Some(&merged) {
@@ -137,19 +142,19 @@ impl Servers {
     }
 
     /// Makes a server that has failed the last choice.
-    pub(super) fn demote(&self, address: &Address) {
+    pub(crate) fn demote(&self, address: &Address) {
         self.members.lock().sort_by_key(|member| member == address);
     }
 
     /// Connects to a port of any cluster.
-    pub(super) async fn open(&self, address: Address) -> Result<ServerConnection, UpstreamError> {
+    pub(crate) async fn open(&self, address: Address) -> Result<ServerConnection, UpstreamError> {
         let reply_bytes = usize::try_from(self.allowance.reply_bytes(true)).unwrap_or(usize::MAX);
         let opening = ServerConnection::open(address, self.seeds.tls.as_ref(), reply_bytes);
         self.retired.run_until_cancelled(opening).await.unwrap_or(Err(UpstreamError::Retired))
     }
 
     /// Connects to one port of the cluster.
-    pub(super) async fn connect(&self, address: Address) -> Result<ServerConnection, UpstreamError> {
+    pub(crate) async fn connect(&self, address: Address) -> Result<ServerConnection, UpstreamError> {
         let connection = self.open(address).await?;
         let Status { cluster_id, level, .. } = &connection.status;
         if self.cluster_id.get_or_init(|| cluster_id.clone()) != cluster_id {
@@ -164,12 +169,12 @@ impl Servers {
     }
 
     /// Connects to the first suitable server that answers. A partitioned server is the last resort.
-    pub(super) async fn connect_any(
+    pub(crate) async fn connect_any(
         &self,
         is_suitable: impl Fn(&Status) -> bool,
     ) -> Result<ServerConnection, Failures> {
         if self.cluster_id().is_none() {
-            let chosen = crate::first_choice::ask_seeds(self).await?;
+            let chosen = crate::servers::first_choice::ask_seeds(self).await?;
             self.cluster_id.get_or_init(|| chosen);
         }
         let mut candidates = self.candidates().into_iter();

@@ -2,7 +2,7 @@
 //!
 //! Contract: the search sends no password. Leaving cannot be undone, so any doubt keeps the proxy where it is.
 
-use super::Shared;
+use crate::Shared;
 use futures::future::join_all;
 use kvorum_cluster::Address;
 use kvorum_connection::command::proxy_protocol::for_proxy::Status;
@@ -93,7 +93,7 @@ fn has_majority(status: &Status) -> bool {
 }
 
 /// Returns the ID of the cluster to switch to. Until then, it keeps [`Shared::refusals`] current.
-pub(super) async fn await_successor(shared: &Shared, predecessors: &[String], is_pinned: bool) -> String {
+pub(crate) async fn await_successor(shared: &Shared, predecessors: &[String], is_pinned: bool) -> String {
     let mut lost_at: Option<Instant> = None;
     loop {
         sleep(SEARCH_INTERVAL).await;

@@ -6,7 +6,6 @@
 use super::intake::Intake;
 use crate::client::Client;
 use crate::limits::admission::{Refusal, Rules};
-use crate::port::backend::Backend;
 use crate::port::server::tls::{NEEDS_TLS, negotiate};
 use crate::port::state::PortState;
 use crate::port::{BACKLOG, Port, ServerContext};
@@ -169,7 +168,7 @@ pub async fn drain<R>(shared: &PortState<R>) {
         client.notify();
     }
     let deadline = clock::now() + DRAIN_TIMEOUT;
-    while clients.len() > 0 && clock::now() < deadline {
+    while !clients.is_empty() && clock::now() < deadline {
         tokio::time::sleep(DRAIN_INTERVAL).await;
     }
     for client in clients.all() {

@@ -475,7 +475,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
         let bytes = out.bytes().len() - mark;
         self.record_reply_bytes(bytes / total);
-        let is_suppressed = commands.len() > 0 && self.session.record_outcome(&out.bytes()[mark..]);
+        let is_suppressed = !commands.is_empty() && self.session.record_outcome(&out.bytes()[mark..]);
         if options.muted || is_suppressed {
             out.mute_since(mark);
         }

@@ -76,7 +76,7 @@ fn sync(call: Call<'_>) -> Answer {
 async fn from_replica(export: Export, shard: Shard) -> Pieces {
     match copy(export, &shard).await {
         Ok(pieces) => stream::try_unfold(pieces, async |mut pieces| {
-            Ok(pieces.next_piece().await?.map(|piece| (Bytes::from(piece), pieces)))
+            Ok(pieces.next_piece().await?.map(|piece| (piece, pieces)))
         })
         .boxed(),
         Err(error) => failure(&format!("ERR {error}")),

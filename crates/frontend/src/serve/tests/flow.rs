@@ -131,7 +131,7 @@ async fn the_remaining_reads_of_a_disconnected_client_are_skipped() {
     let mut client = server.client().await;
     client.send(&format!("{}INCR last{{bar}}\r\n", "GET bar\r\n".repeat(1_000))).await;
     drop(client);
-    eventually("it is gone", || server.shared.port.clients.len() == 0).await;
+    eventually("it is gone", || server.shared.port.clients.is_empty()).await;
     assert!(replica.log().iter().any(|line| *line == "INCR last{bar}"));
     let ran = server.shared.port.stats.commands_processed.load(Ordering::Relaxed);
     assert!(ran < 500, "{ran} commands ran");
@@ -157,7 +157,7 @@ async fn requests_sent_before_the_end_run_though_their_replies_are_not_read() {
     let waiting = server.shared.port.clients.get(22).unwrap();
     drop(client);
     eventually("the last one runs", || ran("INCR last{bar}") == 1).await;
-    eventually("it is gone", || server.shared.port.clients.len() == 0).await;
+    eventually("it is gone", || server.shared.port.clients.is_empty()).await;
     let peak = waiting.meters.output_peak.load(Ordering::Relaxed);
     assert!(peak < 10_000_000, "{peak} bytes of replies were kept for nobody");
 
@@ -169,7 +169,7 @@ async fn requests_sent_before_the_end_run_though_their_replies_are_not_read() {
     drop(client);
     tokio::time::sleep(SILENCE).await;
     assert!(decide.send(Step::Run).is_ok());
-    eventually("it is gone", || server.shared.port.clients.len() == 0).await;
+    eventually("it is gone", || server.shared.port.clients.is_empty()).await;
     assert_eq!(ran("INCR late{bar}"), 1);
 }
 

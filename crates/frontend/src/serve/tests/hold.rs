@@ -137,7 +137,7 @@ async fn a_client_that_goes_away_is_not_held() {
     client.send("SET bar 1\r\n").await;
     eventually("it is held", || server.held() == 1).await;
     drop(client);
-    eventually("it is gone", || server.shared.port.clients.len() == 0).await;
+    eventually("it is gone", || server.shared.port.clients.is_empty()).await;
     replica.elect(0, 2, 1);
     tokio::time::sleep(SILENCE).await;
     assert!(replica.log().is_empty(), "what was held was dropped");

@@ -256,7 +256,7 @@ async fn too_many_clients_are_turned_away() {
     second.expect("-ERR max number of clients reached\r\n").await;
     second.expect_end().await;
     drop(first);
-    eventually("the first is gone", || server.shared.port.clients.len() == 0).await;
+    eventually("the first is gone", || server.shared.port.clients.is_empty()).await;
     let mut third = server.tcp_client().await;
     third.send("PING\r\n").await;
     third.expect("+PONG\r\n").await;
@@ -361,7 +361,7 @@ async fn waiting_for_ever_ends_with_the_client() {
     eventually("it is there", || server.shared.port.clients.len() == 1).await;
     client.expect_silence().await;
     drop(client);
-    eventually("it is gone", || server.shared.port.clients.len() == 0).await;
+    eventually("it is gone", || server.shared.port.clients.is_empty()).await;
 }
 
 /// The line of CLIENT LIST for this connection.
