@@ -1,7 +1,7 @@
 //! The table of adaptations: everything that Kvorum does because of a particular client library.
 //!
 //! `docs/reference/libraries.md` is generated from it. Code that implements a row names that row, and tests for a
-//! library only through [`Adaptation::applies_to`]. Behaviour that Redis has too is compatibility, and needs no row.
+//! library only through `Adaptation::applies_to`. Behaviour that Redis has too is compatibility, and needs no row.
 
 mod probe;
 #[cfg(test)]

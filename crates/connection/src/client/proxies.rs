@@ -1,7 +1,7 @@
 //! Runs a [`ClientQuery`] on the clients of proxies: the server's half and the proxy's, without the transport.
 //!
 //! A proxy is an untrusted client. It can report only well-formed lines, with its own user and with IDs from
-//! the range of proxies, and can delay a query by at most [`TIMEOUT`].
+//! the range of proxies, and can delay a query by at most `TIMEOUT`.
 
 use super::port_load::PortLoad;
 use super::query::{ClientAction, ClientLines, ClientQuery};

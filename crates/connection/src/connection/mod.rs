@@ -152,7 +152,7 @@ pub struct Connection<R, S> {
     publishes: bool,
 }
 
-/// Serves one client until it leaves, is disconnected, or the port closes. The caller holds its [`Registration`].
+/// Serves one client until it leaves, is disconnected, or the port closes. The caller holds its `Registration`.
 /// Returns the socket if a command has asked to pass it on.
 pub async fn serve<R: Backend, S: Socket>(
     shared: &Arc<PortState<R>>,

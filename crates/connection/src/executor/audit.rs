@@ -21,7 +21,7 @@ pub fn audit(client: &Client, command: &Command, args: Args<'_>) {
     }
 }
 
-/// Whether [`audit_batch`] has to look at a batch with these commands.
+/// Whether `audit_batch` has to look at a batch with these commands.
 #[inline]
 pub fn may_be_audited(commands: &CommandRuns) -> bool {
     commands.runs().any(|(command, _)| command.transaction || is_audited(command))

@@ -5,7 +5,7 @@
 //!   independently of the other, and the strictest class counts.
 //! - Connections ask [`Pause::holds`] before each command. A connection keeps a held request and handles none behind it.
 //!   So a held client costs only the memory of its requests, and no request is refused.
-//! - A command that takes time itself closes the gate and returns [`Next::Sleep`](crate::command::Next::Sleep). Its
+//! - A command that takes time itself closes the gate and returns a deferred reply. Its
 //!   reply comes when the time is over, and the requests behind it run in order afterwards.
 //!
 //! While the gate is open, `holds` costs one atomic load.

@@ -1,7 +1,7 @@
-//! Steers clients with a list of endpoints to one that is not stopping: [`crate::adaptations::TIE_BREAKER`].
+//! Steers clients with a list of endpoints to one that is not stopping: `crate::adaptations::TIE_BREAKER`.
 //!
-//! Such a client reads [`KEY`] at every endpoint, and sends all commands to the address that most of them name. It
-//! reads again only after a message on [`CHANNEL`], and ignores a message that arrives while it does so. It also
+//! Such a client reads `KEY` at every endpoint, and sends all commands to the address that most of them name. It
+//! reads again only after a message on `CHANNEL`, and ignores a message that arrives while it does so. It also
 //! keeps to a named endpoint that has died.
 //!
 //! Contract:
@@ -118,7 +118,7 @@ impl TieBreaker {
         state.candidates.get(&server).cloned()
     }
 
-    /// The value for a client that has read [`KEY`] and found nothing. Its request `arrived` then.
+    /// The value for a client that has read `KEY` and found nothing. Its request `arrived` then.
     pub fn answer(&self, client: u64, arrived: Instant, view: &View) -> Option<Address> {
         let state = &mut *self.0.lock();
         state.choose(view);

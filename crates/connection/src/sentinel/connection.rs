@@ -1,6 +1,6 @@
 //! One connection of the Sentinel port: runs requests, passes on events, and waits for leader transfers.
 //!
-//! It shares the listener, the [`Wire`], the limits and the admission of requests with the data ports.
+//! It shares the listener, the `Wire`, the limits and the admission of requests with the data ports.
 
 use super::session::{Session, Step};
 use crate::client::Client;

@@ -30,7 +30,7 @@ pub fn process_start() -> Duration {
 /// Returns when periodic work of this interval is due next. A server aligns such work, to wake less often.
 pub(crate) type NextTurn = fn(Duration) -> tokio::time::Instant;
 
-/// The [`NextTurn`] of a process that aligns nothing.
+/// The `NextTurn` of a process that aligns nothing.
 pub fn after(interval: Duration) -> tokio::time::Instant {
     tokio::time::Instant::now() + interval
 }

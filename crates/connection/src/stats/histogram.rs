@@ -1,7 +1,7 @@
 //! Distribution of the times that a command takes, counted without a lock.
 //!
 //! It covers times from a nanosecond to half a minute, the longest time-out, exact to about one in two hundred. The width of the
-//! buckets doubles every [`STEPS`] buckets, so that shifting finds a bucket. All buckets together take 15 KiB,
+//! buckets doubles every `STEPS` buckets, so that shifting finds a bucket. All buckets together take 15 KiB,
 //! allocated when the first time is recorded.
 
 use std::sync::OnceLock;

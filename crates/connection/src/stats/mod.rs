@@ -129,7 +129,7 @@ struct Rates {
 
 const SAMPLES: usize = 16;
 
-/// How often [`PortStats::sample`] should be called.
+/// How often `PortStats::sample` should be called.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Counters of one command, for INFO.

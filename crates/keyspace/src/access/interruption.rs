@@ -1,6 +1,6 @@
 //! Stops a long read whose reply nobody wants any more.
 //!
-//! Commands do not look for that themselves. The walks over keys and over large values [check] between two of their
+//! Commands do not look for that themselves. The walks over keys and over large values check between two of their
 //! nodes, and unwind the command's stack. A read changes nothing, so only its sink is left with a part of a reply.
 
 use std::cell::RefCell;

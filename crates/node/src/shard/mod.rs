@@ -718,7 +718,7 @@ impl Shard {
     }
 
     /// Ends the wait of a command for a key. Returns whether it was still waiting, and now certainly gets nothing. Otherwise
-    /// [`Waiter::served`](crate::Waiter::served) has the outcome.
+    /// `Waiter::served` has the outcome.
     pub async fn stop_waiting(&self, waiter: u64) -> bool {
         let (command, args) = blocking::stop(waiter);
         let mut batch = Batch::new();

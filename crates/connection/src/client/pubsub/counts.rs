@@ -215,7 +215,7 @@ impl Channels {
         names
     }
 
-    /// Number of [`names`](Self::names) in bounded time. Above [`EXACT_NAMES`], a name counts once per server.
+    /// Number of [`names`](Self::names) in bounded time. Above `EXACT_NAMES`, a name counts once per server.
     pub fn estimate_names(&self, kind: Kind, scope: CountScope) -> usize {
         let remote: usize =
             self.remote.read().counted(scope).map(|(peer, _)| peer.tables[kind as usize].len()).sum();

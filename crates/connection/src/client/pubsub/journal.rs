@@ -11,7 +11,7 @@ use kvorum_replica::MessageId;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The interval of [`Journal::tick`], and of all other periodic work on messages.
+/// The interval of `Journal::tick`, and of all other periodic work on messages.
 pub const TICK: Duration = Duration::from_millis(250);
 
 /// Messages are retained for 15 s, and a source is active for 60 s.

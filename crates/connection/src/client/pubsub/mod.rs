@@ -1,7 +1,7 @@
 //! Pub/sub: who listens to which channel of this server.
 //!
 //! Contract: all ports of a server share their channels, so a message reaches the subscribers of every port. [`Channels::publish`] never waits: the
-//! messages of a client wait in its [outbox](crate::client::monitor::Outbox), and a client that does not keep up is disconnected, as `client-output-buffer-limit`
+//! messages of a client wait in its outbox, and a client that does not keep up is disconnected, as `client-output-buffer-limit`
 //! says. The node passes messages on to the other servers.
 
 pub mod announcements;

@@ -7,10 +7,10 @@
 //! The keys that a script reads are known only while it runs, possibly on a copy of the state. They are
 //! remembered then, and invalidated at once if they may have changed since the script was dispatched.
 //!
-//! When the replica behind the port gets another leader, all clients are told to forget everything, also [key by key](names):
+//! When the replica behind the port gets another leader, all clients are told to forget everything, also key by key:
 //! changes may have been missed.
 //!
-//! An endpoint has no replica. Its table receives changes from the leaders' [feeds](feed), over the links that
+//! An endpoint has no replica. Its table receives changes from the leaders' feeds, over the links that
 //! carry the reads.
 
 mod feed;

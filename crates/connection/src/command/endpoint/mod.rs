@@ -1,6 +1,6 @@
 //! Server commands at an endpoint, which looks like one Redis on every server and proxy.
 //!
-//! A command's row states its [`Scope`]. Commands that involve other servers return a
+//! A command's row states its `Scope`. Commands that involve other servers return a
 //! [remote](super::DeferredReply::remote) reply.
 
 pub mod topology;

@@ -1,6 +1,6 @@
 //! The commands with which a proxy makes its clients visible in the diagnostics. Proxies use them from level 4.
 //!
-//! - `KVORUM FOR id address name RUN|CHECK ...` is `KVORUM RUN` or `KVORUM CHECK` with a [`Claim`].
+//! - `KVORUM FOR id address name RUN|CHECK ...` is `KVORUM RUN` or `KVORUM CHECK` with a `Claim`.
 //! - `KVORUM FOR id address name AUTH user password` is AUTH with a claim.
 //! - `KVORUM REPORT json` adds a [`ProxyReport`](crate::stats::report::ProxyReport) to the endpoint's counters.
 //! - `KVORUM CLIENTS json` replaces the proxy's last [`ClientReport`](crate::client::counts::ClientReport).

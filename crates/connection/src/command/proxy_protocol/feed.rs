@@ -5,7 +5,7 @@
 //!   subscribe to it.
 //! - `KVORUM FEED START [cursor]` removes the names that were not counted on this connection, and begins to deliver.
 //! - `KVORUM FEED CLOSE` ends the feed, so that the connection can carry other commands.
-//! - `KVORUM PROPAGATION` replies with the two numbers of a [`Propagation`].
+//! - `KVORUM PROPAGATION` replies with the two numbers of a `Propagation`.
 //!
 //! COUNT and START reply once the other servers have the counts, and after all earlier messages. The reply has the
 //! IDs that sources have reached since the last one, and the positions of the names that were rejected.

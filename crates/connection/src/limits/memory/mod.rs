@@ -1,5 +1,4 @@
-//! Keeps the process within its memory budget ([`guard`], [`monitor`]), and reports its memory use to
-//! operators ([`report`], [`rejections`]).
+//! Reports the memory use of a process to operators: see [`report`] and [`rejections`].
 
 pub mod process;
 pub mod rejections;

@@ -1,6 +1,6 @@
 //! The first step of a client's connection on every port: finds out by its first byte whether it has TLS, and runs the handshake.
 //!
-//! Contract: it ends within [`HANDSHAKE_TIMEOUT`]. With `tls = optional`, a client that is silent for that long counts as one without TLS.
+//! Contract: it ends within `HANDSHAKE_TIMEOUT`. With `tls = optional`, a client that is silent for that long counts as one without TLS.
 
 use kvorum_config::{Settings, TlsMode};
 use kvorum_tls::{
