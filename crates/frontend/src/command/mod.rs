@@ -12,7 +12,7 @@ pub(crate) mod proxy_protocol;
 pub(crate) mod role;
 pub(crate) mod scripting;
 #[cfg(test)]
-mod session_tests;
+mod tests;
 
 /// The functions of all rows that are run by a server.
 static HANDLERS: &[&[handlers::Handlers]] = &[

@@ -45,7 +45,8 @@ async fn endpoint_with(
     refusal: Option<String>,
 ) -> (Server, Arc<PortState<PortBackend>>) {
     let leader = refusal.as_ref().map(|_| LeaderView { server: ServerId(1), address: Address::new("db", 1) });
-    let server = Server::on(Port::endpoint(0, 0, String::new(), port().server), None).await;
+    let member = Scripted::leading(Mode::Standalone);
+    let server = Server::on(Port::endpoint(0, 0, String::new(), port().server), Some(&member)).await;
     let view = ClusterView {
         cluster_id: String::new(),
         version: 1,
