@@ -79,6 +79,7 @@ impl<'a> BatchItem<'a> {
     ///
     /// # Errors
     /// When they are not packed properly.
+    #[inline]
     pub fn argv(&self) -> Result<ArgVec<'a>, Malformed> {
         argv::unpack(&mut { self.packed })
     }

@@ -134,10 +134,12 @@ pub struct Client {
 pub struct Flag(AtomicBool);
 
 impl Flag {
+    #[inline]
     pub fn is_on(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
+    #[inline]
     pub fn set(&self, on: bool) {
         self.0.store(on, Ordering::Relaxed);
     }
@@ -367,6 +369,7 @@ impl Client {
     }
 
     /// The version of RESP for replies.
+    #[inline]
     pub fn protocol(&self) -> Protocol {
         if self.resp3.is_on() { Protocol::Resp3 } else { Protocol::Resp2 }
     }

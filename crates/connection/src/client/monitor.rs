@@ -56,6 +56,7 @@ impl Outbox {
     }
 
     /// Bytes in the outbox.
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.0.lock().0.len()
     }

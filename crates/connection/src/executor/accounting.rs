@@ -79,6 +79,7 @@ impl CommandRuns {
         CommandRuns(SmallVec::inline([(command, 1)]))
     }
 
+    #[inline]
     pub fn push(&mut self, command: &'static Command) {
         match self.0.last_mut() {
             Some((last, times)) if std::ptr::eq(*last, command) => *times += 1,

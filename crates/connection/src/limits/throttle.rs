@@ -68,6 +68,7 @@ impl ThrottlePermit {
     }
 
     /// Whether the connection has to be [let through](ThrottlePermit::poll_through) before the server reads from it.
+    #[inline]
     pub(crate) fn must_wait(&self, now: Instant) -> bool {
         self.through.is_none() && self.heard.is_none_or(|heard| now.duration_since(heard) >= SILENCE)
     }

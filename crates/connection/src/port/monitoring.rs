@@ -33,6 +33,7 @@ impl std::fmt::Debug for EndpointEvents {
 }
 
 impl ServerContext {
+    #[inline]
     fn has_endpoint_monitors(&self) -> bool {
         self.events.has_monitors.is_on() || self.channels.has_remote_monitors.is_on()
     }

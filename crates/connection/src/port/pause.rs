@@ -97,6 +97,7 @@ impl Pause {
     }
 
     /// Until when a request is held at least; `None` if it is not held. `command` is `None` before the request is parsed.
+    #[inline]
     pub fn holds(&self, command: Option<&Command>) -> Option<Instant> {
         self.holds_class(match command {
             None => Held::Requests,

@@ -9,6 +9,7 @@ pub fn now() -> Instant {
 }
 
 /// The time since `then`. [`Instant::elapsed`] reads the machine's clock instead.
+#[inline]
 pub fn since(then: Instant) -> Duration {
     now().saturating_duration_since(then)
 }

@@ -376,6 +376,7 @@ impl Tally {
     }
 
     /// Counts `calls` calls that took `time` together, from dispatch to reply. For a write this includes the wait for a majority.
+    #[inline]
     pub fn call(&mut self, command: &'static Command, calls: u64, time: Duration) {
         let count = self.of(command);
         count.calls += calls;
@@ -383,6 +384,7 @@ impl Tally {
     }
 
     /// Notes that `calls` calls, which are counted already, took `time` each. LATENCY HISTOGRAM shows these times.
+    #[inline]
     pub fn latency(&mut self, command: &'static Command, calls: u64, time: Duration) {
         self.of(command).times.push((time, calls));
     }

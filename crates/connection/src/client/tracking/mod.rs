@@ -85,6 +85,7 @@ pub struct Tracked {
 }
 
 impl Tracked {
+    #[inline]
     pub fn is_on(&self) -> bool {
         self.is_on.is_on()
     }

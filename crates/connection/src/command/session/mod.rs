@@ -269,6 +269,7 @@ impl Session {
 
     /// Whether the client has to give the password before any other command. A client that connected while no password
     /// was required need not give one later, and no client needs one while none is required.
+    #[inline]
     pub fn lacks_password(&self, port: &Port) -> bool {
         !self.authenticated && port.server.users.needs_login()
     }

@@ -108,6 +108,7 @@ impl Pipeline {
     }
 
     /// Whether all requests are answered.
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.round.is_none() && self.open.is_none() && self.queue.is_empty() && self.deferred.is_empty()
     }
@@ -162,10 +163,12 @@ impl Pipeline {
     }
 
     /// The round, if it has not started and nothing is behind it.
+    #[inline]
     pub(super) fn open_round(&self) -> Option<&Round> {
         self.round().filter(|round| !round.has_started() && self.queue.is_empty() && self.deferred.is_empty())
     }
 
+    #[inline]
     pub(super) fn open_round_mut(&mut self) -> Option<&mut Round> {
         self.open_round()?;
         self.round_mut()
@@ -181,6 +184,7 @@ impl Pipeline {
     }
 
     /// Stores a new round, or one that was taken to be polled.
+    #[inline]
     pub(super) fn set_round(&mut self, round: Box<Round>) {
         debug_assert!(round.has_started() || self.is_empty(), "a round would overtake earlier requests");
         self.round = Some(round);
@@ -214,15 +218,18 @@ impl Pipeline {
     }
 
     /// The entries of the queue, oldest first.
+    #[inline]
     pub(super) fn dispatched(&self) -> vec_deque::Iter<'_, Dispatched> {
         self.queue.iter()
     }
 
+    #[inline]
     pub(super) fn bytes_in_flight(&self) -> usize {
         self.bytes_in_flight + self.round().filter(|round| round.has_started()).map_or(0, Round::size_bytes)
     }
 
     /// Size of the finished replies that wait for earlier ones.
+    #[inline]
     pub(super) fn reply_bytes(&self) -> usize {
         let sizes = self.queue.iter().map(|dispatched| match dispatched {
             Dispatched::Done { out, .. } => out.bytes().len(),
@@ -242,6 +249,7 @@ impl Pipeline {
     }
 
     /// The pending replies of commands that wait for something other than a batch, such as WAIT or BLPOP.
+    #[inline]
     pub(super) fn waiting_commands(&self) -> impl Iterator<Item = &DeferredReply> {
         self.queue.iter().filter_map(|dispatched| match dispatched {
             Dispatched::Running(Running { work: Work::Later(later), .. }) => Some(later),
@@ -301,6 +309,7 @@ impl Pipeline {
     }
 
     /// Removes the oldest entry if it can be answered: it is done, overtaken or an observer.
+    #[inline]
     pub(super) fn pop_ready(&mut self) -> Option<Dispatched> {
         self.queue.pop_front_if(|next| {
             self.round.is_none()

@@ -75,6 +75,7 @@ impl Round {
     }
 
     /// Whether a command with these settings can join.
+    #[inline]
     pub(in crate::connection) fn takes(&self, command: &Command, options: BatchOptions) -> bool {
         // The messages of a batch are published before its replies, so they would overtake a waiting PUBLISH.
         let may_publish = || {
@@ -110,6 +111,7 @@ impl Round {
 }
 
 impl ReplyOrder {
+    #[inline]
     pub(in crate::connection) fn push_command(&mut self, command: &Command, muted: bool) {
         if muted {
             self.muted.push_back(self.pushed);
@@ -142,11 +144,13 @@ impl ReplyOrder {
     }
 
     /// When the next command to be answered arrived, if it has that mark. Removes the mark.
+    #[inline]
     pub(in crate::connection) fn take_tie_breaker(&mut self) -> Option<Instant> {
         Some(self.tie_breakers.pop_front_if(|(marked, _)| *marked == self.answered)?.1)
     }
 
     /// Records the reply to the next command. Returns whether the client wants it.
+    #[inline]
     pub(in crate::connection) fn answer(&mut self) -> bool {
         let is_wanted = self.muted.pop_front_if(|muted| *muted == self.answered).is_none();
         self.answered += 1;
@@ -154,6 +158,7 @@ impl ReplyOrder {
     }
 
     /// The next entry that precedes all unanswered commands.
+    #[inline]
     pub(in crate::connection) fn pop_ready(&mut self) -> Option<Between> {
         self.between.pop_front_if(|(before, _)| *before <= self.answered).map(|(_, entry)| entry)
     }

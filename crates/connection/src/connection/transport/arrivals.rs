@@ -64,6 +64,7 @@ impl Arrivals {
     }
 
     /// When the request arrived that begins `pending` bytes before the end of what was read; `None` before the first read.
+    #[inline]
     pub(in crate::connection) fn of(&mut self, pending: usize) -> Option<Instant> {
         let position = self.total.saturating_sub(pending as u64);
         while self.reads.len() > 1 && self.reads[0].0 <= position {
