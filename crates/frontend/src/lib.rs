@@ -44,13 +44,13 @@ pub use users::offer::offer_password_in;
 pub use kvorum_connection::acl::DEFAULT as DEFAULT_USER;
 pub use kvorum_connection::client::leak::{Activity, LEAST_LEAK, Suspect};
 pub use kvorum_connection::command::lookup as lookup_command;
-pub use kvorum_connection::connection::accept::listener::open_listener;
 pub use kvorum_connection::limits::memory::process::set_untouched_bytes;
 pub use kvorum_connection::limits::memory::rejections::{OOM_WINDOW, OomCause};
 pub use kvorum_connection::limits::memory::report::MemoryReport;
 pub use kvorum_connection::port::REDIS_VERSION;
 pub use kvorum_connection::port::long_reads::UnfinishedRead;
-pub use kvorum_connection::port::server::tls::{CertificateGap, TlsSide, TlsStatus};
+pub use kvorum_connection::port::server::tls::{CertificateGap, ClientTls, TlsSide, TlsStatus};
+pub use kvorum_connection::port::status::{ClientSnapshot, PortSnapshot, PortStatus};
 pub use kvorum_connection::stats::CommandStats;
 pub use kvorum_connection::stats::clock::{process_start, wall_time};
 pub use kvorum_connection::stats::histogram::Distribution;
@@ -58,7 +58,6 @@ pub use kvorum_connection::stats::keyspace::{DatabaseStats, KeyspaceCounts, Keys
 pub use kvorum_connection::stats::slowlog::SlowLogEntry;
 pub use kvorum_endpoint::{Stall, StallCause};
 pub use kvorum_tls::{CertificateRole, CertificateState, CertificateStatus};
-pub use serve::status::port::{ClientSnapshot, PortSnapshot, PortStatus};
 pub use serve::status::{Permissions, ServerSnapshot, ServerStatus};
 
 // For the tests that have to cover each of them.

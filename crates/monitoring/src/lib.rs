@@ -25,5 +25,5 @@ pub use events::incidents::{Incident, Kind as IncidentKind};
 pub use health::kind::ProblemKind;
 pub use health::overview::{ClusterRow, Overview, ReplicaRow, ServerRow, ShardRow};
 pub use health::problems::{Level as ProblemLevel, Problem, Remedy};
-pub use http::{HttpServer, serve_http, serve_proxy_http};
+pub use http::serve_http;
 pub use jobs::migrations::MigrationProgress;

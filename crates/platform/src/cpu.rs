@@ -3,9 +3,10 @@
 use std::io;
 use std::time::Duration;
 
+#[cfg(unix)]
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::os::{native, posix};
+use crate::os::{family, native};
 
 /// CPU time by mode.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,20 +26,23 @@ impl CpuUsage {
 
 /// CPU time of this process.
 pub fn process_usage() -> CpuUsage {
-    posix::cpu_usage(libc::RUSAGE_SELF)
+    family::process_usage()
 }
 
 /// CPU time of the child processes that have exited and were waited for.
+#[cfg(unix)]
 pub fn children_usage() -> CpuUsage {
-    posix::cpu_usage(libc::RUSAGE_CHILDREN)
+    family::cpu_usage(libc::RUSAGE_CHILDREN)
 }
 
 /// CPU time of the calling thread.
+#[cfg(unix)]
 pub fn thread_usage() -> CpuUsage {
     native::thread_usage()
 }
 
 /// Total CPU time of the calling thread, more precise than [`thread_usage`].
+#[cfg(unix)]
 pub fn thread_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
@@ -47,6 +51,7 @@ pub fn thread_time() -> Duration {
 ///
 /// # Errors
 /// When there is no such process.
+#[cfg(unix)]
 pub fn time_of(pid: u32) -> io::Result<Duration> {
     native::cpu_time_of(pid)
 }
@@ -54,7 +59,7 @@ pub fn time_of(pid: u32) -> io::Result<Duration> {
 /// Lowers the priority of the calling thread, and of no other running thread.
 ///
 /// Linux sets the thread's `niceness`, from 1 to 19. On macOS a niceness would slow the whole process, so the
-/// thread gets the quality of service "utility" instead.
+/// thread gets the quality of service "utility" instead. On Windows, it gets the priority "below normal".
 ///
 /// # Errors
 /// When the system rejects the change.
@@ -63,6 +68,7 @@ pub fn lower_thread_priority(niceness: i32) -> io::Result<()> {
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use kvorum_testkit::wait;
 

@@ -2,19 +2,17 @@
 
 use std::io;
 
-use rustix::process::{Resource, getrlimit};
-
 pub use crate::os::cgroup::Cgroup;
-use crate::os::{features, native};
+use crate::os::{family, features, native};
 
 /// The memory of a process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryUsage {
-    /// Physical memory: the resident set on Linux, the footprint on macOS.
+    /// Physical memory: the resident set on Linux, the footprint on macOS, the working set on Windows.
     pub resident_bytes: u64,
     /// The part of that which no file backs: the heap and the stacks.
     pub anonymous_bytes: u64,
-    /// Reserved address space.
+    /// Reserved address space; on Windows, committed memory.
     pub virtual_bytes: u64,
 }
 
@@ -27,6 +25,7 @@ pub fn usage() -> MemoryUsage {
 ///
 /// # Errors
 /// When there is no such process.
+#[cfg(unix)]
 pub fn usage_of(pid: u32) -> io::Result<MemoryUsage> {
     native::memory_of(pid)
 }
@@ -35,6 +34,7 @@ pub fn usage_of(pid: u32) -> io::Result<MemoryUsage> {
 ///
 /// # Errors
 /// When there is no such process.
+#[cfg(unix)]
 pub fn peak_resident_bytes_of(pid: u32) -> io::Result<u64> {
     native::peak_resident_bytes_of(pid)
 }
@@ -56,7 +56,7 @@ pub fn cgroup() -> Option<Cgroup> {
 
 /// The limit of `ulimit -v`, if any.
 pub fn address_space_limit() -> Option<u64> {
-    getrlimit(Resource::As).current
+    family::address_space_limit()
 }
 
 /// Allows or forbids transparent huge pages for this process.
@@ -76,11 +76,12 @@ pub fn huge_page_bytes() -> u64 {
 /// Keeps glibc's allocator, which only the C library itself uses, from reserving 64 MiB of address space for
 /// each thread. That would count against `ulimit -v`. Call this before threads start.
 pub fn limit_system_arenas() {
-    #[cfg(target_env = "gnu")]
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
     native::limit_system_arenas();
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use super::*;
 

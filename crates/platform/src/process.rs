@@ -1,13 +1,16 @@
 //! Process lifetime, signals and open files.
 
+#[cfg(unix)]
 use std::ffi::OsString;
 use std::io;
+#[cfg(unix)]
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, kill_process, setrlimit};
+#[cfg(unix)]
+use rustix::process::{Pid, kill_process};
 
-use crate::os::{features, native};
+use crate::os::{family, features, native};
 
 /// A signal that ends a process.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +36,7 @@ pub enum ProcessState {
 ///
 /// # Errors
 /// When there is no such process.
+#[cfg(unix)]
 pub fn send_signal(pid: u32, signal: Signal) -> io::Result<()> {
     let pid = pid.try_into().ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
     let signal = match signal {
@@ -43,23 +47,25 @@ pub fn send_signal(pid: u32, signal: Signal) -> io::Result<()> {
 }
 
 /// The state of any process of this user.
+#[cfg(unix)]
 pub fn state_of(pid: u32) -> ProcessState {
     native::state_of(pid)
 }
 
-/// Arranges that this process gets SIGTERM when its current parent exits. Afterwards the caller must check
-/// that the parent is still the expected one. Linux watches the parent's thread that started this process.
+/// Arranges that this process gets SIGTERM when its parent, which has this PID, exits. Linux watches the parent's
+/// thread that started this process.
 ///
 /// # Errors
-/// When the parent cannot be watched.
-pub fn terminate_with_parent() -> io::Result<()> {
-    features().terminate_with_parent()
+/// When the parent has already exited, or cannot be watched. Windows cannot watch it.
+pub fn terminate_with_parent(parent: u32) -> io::Result<()> {
+    family::terminate_with_parent(parent)
 }
 
 /// A path from which this binary can be started again. On Linux it works even if the file was removed.
 ///
 /// # Errors
 /// When the system does not know the path.
+#[cfg(unix)]
 pub fn executable() -> io::Result<PathBuf> {
     features().executable()
 }
@@ -69,6 +75,7 @@ pub fn executable() -> io::Result<PathBuf> {
 ///
 /// # Errors
 /// When the lengths differ, or the system does not support it. Only Linux does.
+#[cfg(unix)]
 pub fn overwrite_arguments(args: &[OsString]) -> io::Result<()> {
     if !std::env::args_os().map(|arg| arg.len()).eq(args.iter().map(|arg| arg.len())) {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -78,6 +85,7 @@ pub fn overwrite_arguments(args: &[OsString]) -> io::Result<()> {
 }
 
 /// The ID of the user that owns the files and sockets of this process.
+#[cfg(unix)]
 pub fn user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
@@ -92,14 +100,14 @@ pub fn threads() -> u64 {
     native::threads().unwrap_or(0)
 }
 
-/// Number of open file descriptors; 0 if unknown.
+/// Number of open file descriptors, or of handles on Windows; 0 if unknown.
 pub fn open_files() -> u64 {
     features().open_files()
 }
 
 /// The limit on open file descriptors, if any.
 pub fn open_file_limit() -> Option<u64> {
-    getrlimit(Resource::Nofile).current
+    family::open_file_limit()
 }
 
 /// Raises the limit on open file descriptors as far as the system allows. It never lowers it.
@@ -107,40 +115,17 @@ pub fn open_file_limit() -> Option<u64> {
 /// # Errors
 /// When the system rejects the new limit.
 pub fn raise_open_file_limit() -> io::Result<()> {
-    match raised(getrlimit(Resource::Nofile), native::max_open_files()) {
-        Some(limit) => Ok(setrlimit(Resource::Nofile, limit)?),
-        None => Ok(()),
-    }
-}
-
-/// The higher limit, if there is one. It is finite, because macOS rejects an infinite soft limit.
-fn raised(limit: Rlimit, system_max: u64) -> Option<Rlimit> {
-    let wanted = limit.maximum.map_or(system_max, |maximum| maximum.min(system_max));
-    (limit.current? < wanted).then_some(Rlimit { current: Some(wanted), ..limit })
+    family::raise_open_file_limit()
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use std::os::unix::process::ExitStatusExt;
 
     use kvorum_testkit::wait;
 
     use super::*;
-
-    #[test]
-    fn the_file_limit_rises_to_a_finite_value_and_never_falls() {
-        let raise = |current, maximum| raised(Rlimit { current, maximum }, 10_240).map(|new| new.current);
-        assert_eq!(raise(Some(256), None), Some(Some(10_240)));
-        assert_eq!(raise(Some(256), Some(4_096)), Some(Some(4_096)));
-        assert_eq!(raise(Some(20_000), None), None);
-        assert_eq!(raise(None, None), None);
-    }
-
-    #[test]
-    fn the_system_accepts_the_raised_file_limit() {
-        raise_open_file_limit().unwrap();
-        assert_eq!(raised(getrlimit(Resource::Nofile), native::max_open_files()), None);
-    }
 
     #[test]
     fn the_state_of_a_child_follows_its_signals() {

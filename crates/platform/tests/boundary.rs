@@ -5,8 +5,11 @@ use std::path::{Path, PathBuf};
 
 /// This crate, and the tools that are not part of the product.
 const EXEMPT: [&str; 4] = ["platform", "bench", "testkit", "xtask"];
-const FORBIDDEN_DEPENDENCIES: [&str; 3] = ["libc", "nix", "rustix"];
-const FORBIDDEN_CODE: [&str; 8] = [
+const FORBIDDEN_DEPENDENCIES: [&str; 4] = ["libc", "nix", "rustix", "windows-sys"];
+const FORBIDDEN_CODE: [&str; 11] = [
+    "(unix)",
+    "(windows)",
+    "os::windows",
     "\"/proc",
     "\"/sys/",
     "target_os",
@@ -69,6 +72,26 @@ fn the_check_finds_the_calls_of_this_crate() -> io::Result<()> {
     let found = platform_lines(env!("CARGO_MANIFEST_DIR").into())?;
     for expected in ["libc.workspace", "rustix =", "meminfo", "#[cfg("] {
         assert!(found.iter().any(|line| line.contains(expected)), "{expected}");
+    }
+    Ok(())
+}
+
+/// Only the full suite builds for Windows, so this finds the usual mistake earlier.
+#[test]
+fn the_crates_of_the_proxy_use_nothing_that_only_unix_has() -> io::Result<()> {
+    const UNIX_ONLY: [&str; 5] = ["os::unix", "os::fd", "signal::unix", "tokio::net::Unix", "std::os::{"];
+    let mut sources = Vec::new();
+    for name in ["config", "connection", "daemon", "endpoint", "proxy", "resp", "tls"] {
+        collect_sources(
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"),
+            &mut sources,
+        )?;
+    }
+    for file in sources.iter().filter(|file| !file.iter().any(|part| part == "tests" || part == "tests.rs")) {
+        let text = std::fs::read_to_string(file)?;
+        let product = text.split("mod tests {").next().unwrap_or_default();
+        let found = UNIX_ONLY.iter().find(|code| product.contains(*code));
+        assert_eq!(found, None, "{} must get this from kvorum-platform", file.display());
     }
     Ok(())
 }

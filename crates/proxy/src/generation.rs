@@ -29,11 +29,12 @@ use kvorum_connection::port::{Port, client_memory, random_hex};
 use kvorum_connection::process::reload::LiveSettings;
 use kvorum_connection::stats::{SAMPLE_INTERVAL, clock};
 use kvorum_memory::{MemoryPool, PoolLimits};
+use kvorum_platform::unix_socket::UnixListener;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -51,6 +52,7 @@ pub(super) struct Blueprint {
     pub(super) seeds: Arc<Seeds>,
     pub(super) own_settings: BTreeSet<String>,
     pub(super) is_pinned: bool,
+    pub(super) is_child: bool,
     pub(super) stopping: CancellationToken,
 }
 
@@ -69,6 +71,7 @@ impl Generation {
         let server = blueprint.settings.context(Control::default(), pool.clone(), "");
         server.allowance.set(shares);
         server.allowance.set_memory_beside_data(usable_memory_bytes());
+        server.is_child.set(blueprint.is_child);
         server.users.await_cluster();
         server.client_ids.start_proxy();
 

@@ -1,4 +1,4 @@
-//! What monitoring sees of a proxy: its readiness and its counters.
+//! What monitoring sees of a proxy: its readiness and its metrics.
 
 use super::Shared;
 use super::error::UpstreamError;
@@ -24,21 +24,6 @@ pub(super) struct Counters {
     pub(super) resubscriptions: AtomicU64,
 }
 
-/// The state of a proxy, and its counts since the start.
-#[derive(Clone, Copy, Debug)]
-pub struct ProxySnapshot {
-    /// Whether a server answers.
-    pub is_connected: bool,
-    /// Users with connections to servers.
-    pub users: usize,
-    /// Status connections that failed or timed out.
-    pub servers_lost: u64,
-    /// Published messages that no server confirmed.
-    pub messages_lost: u64,
-    /// Subscribers and monitors that were restored.
-    pub resubscriptions: u64,
-}
-
 /// A handle for observing a proxy.
 pub struct ProxyStatus {
     current: watch::Receiver<Arc<Shared>>,
@@ -55,12 +40,12 @@ impl ProxyStatus {
     }
 
     /// The state that a proxy has in common with a server: its endpoint, links and TLS.
-    pub fn context(&self) -> Arc<ServerContext> {
+    pub(crate) fn context(&self) -> Arc<ServerContext> {
         Arc::clone(&self.shared().port.server)
     }
 
     /// The state of the certificates for clients and servers.
-    pub fn tls(&self) -> TlsStatus {
+    fn certificates(&self) -> TlsStatus {
         let shared = self.shared();
         let mut status = shared.port.server.tls.status(None);
         let upstream = shared.servers.seeds.tls.as_ref();
@@ -86,17 +71,35 @@ impl ProxyStatus {
         })
     }
 
-    /// The figures that only a proxy has.
-    pub fn snapshot(&self) -> ProxySnapshot {
+    /// All metrics, in Prometheus's text format.
+    pub(crate) fn metrics(&self) -> String {
         let shared = self.shared();
+        let mut out = kvorum_daemon::metrics::common(&shared.port.server, &self.certificates());
         let is_connected = shared.contact.lock().is_ok();
-        ProxySnapshot {
-            is_connected,
-            users: shared.accounts.all().len(),
-            servers_lost: shared.counters.servers_lost.load(Ordering::Relaxed),
-            messages_lost: shared.counters.messages_lost.load(Ordering::Relaxed),
-            resubscriptions: shared.counters.resubscriptions.load(Ordering::Relaxed),
+        out.gauge("kvorum_proxy_connected", "Whether a server answers the proxy.", &[], is_connected.into());
+        let users = shared.accounts.all().len();
+        out.gauge("kvorum_proxy_users", "Users with connections to servers.", &[], users as f64);
+        let Counters { servers_lost, messages_lost, resubscriptions } = &shared.counters;
+        for (name, help, counter) in [
+            (
+                "kvorum_proxy_server_disconnects_total",
+                "Status connections that failed or timed out.",
+                servers_lost,
+            ),
+            (
+                "kvorum_proxy_unconfirmed_messages_total",
+                "Published messages that no server confirmed.",
+                messages_lost,
+            ),
+            (
+                "kvorum_proxy_resubscriptions_total",
+                "Subscribers and monitors that were restored.",
+                resubscriptions,
+            ),
+        ] {
+            out.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
         }
+        out.text()
     }
 
     async fn check(&self) -> Vec<String> {

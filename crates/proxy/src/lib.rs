@@ -12,6 +12,7 @@ mod error;
 mod generation;
 mod health;
 mod limits;
+pub mod program;
 mod pubsub;
 mod report;
 mod role;
@@ -19,7 +20,6 @@ mod sentinel;
 mod servers;
 mod upstream;
 
-pub use health::ProxySnapshot;
 pub use health::ProxyStatus;
 
 use self::accounts::Accounts;
@@ -46,6 +46,7 @@ use kvorum_connection::stats::clock;
 use kvorum_tls::TlsError;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::net::TcpListener;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -83,11 +84,14 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Opens the listeners on the current runtime. The cluster need not be reachable yet.
+    /// Opens the listeners on the current runtime. The cluster need not be reachable yet. `listener` already
+    /// listens on the configured port.
     ///
     /// # Errors
     /// See [`ProxyError`].
-    pub fn start(config: ProxyConfig) -> Result<Proxy, ProxyError> {
+    pub fn start(config: ProxyConfig, listener: Option<TcpListener>) -> Result<Proxy, ProxyError> {
+        // If this fails, clients are refused earlier, and the log says so.
+        let _ = kvorum_platform::process::raise_open_file_limit();
         clock::process_start();
         let shares = shares(config.clients.maxmemory_clients);
         if shares.connections < config.clients.maxclients {
@@ -103,10 +107,11 @@ impl Proxy {
             own_settings: config.own_settings.clone(),
             shares,
             is_pinned: !config.follows_successor,
+            is_child: config.is_child,
             seeds: Arc::new(Seeds::new(config)?),
             stopping: CancellationToken::new(),
         };
-        let sockets = open_listeners(&blueprint.clients)?;
+        let sockets = open_listeners(&blueprint.clients, listener)?;
         let first = Generation::start(&blueprint, None);
         let server = &first.shared.port.server;
         if sockets.0.is_none() || blueprint.clients.bind.is_loopback() {

@@ -4,8 +4,9 @@ use crate::forming;
 use futures::future::BoxFuture;
 use kvorum_backup::{Schedule, Site};
 use kvorum_config::Config;
+use kvorum_daemon::http::HttpServer;
 use kvorum_frontend::{Frontend, ServeError};
-use kvorum_monitoring::{Console, HttpServer, serve_http};
+use kvorum_monitoring::{Console, serve_http};
 use kvorum_node::Node;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -70,7 +71,7 @@ async fn run(
 
 fn open_http(address: SocketAddr, console: &Arc<Console>) -> Result<HttpServer, ServeError> {
     let server =
-        serve_http(address, Arc::clone(console)).map_err(|source| ServeError::Listen { address, source })?;
+        serve_http(address, Arc::clone(console)).map_err(|source| ServeError::listen(address, source))?;
     info!(%address, "serving HTTP");
     Ok(server)
 }

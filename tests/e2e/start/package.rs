@@ -71,6 +71,7 @@ fn cargo_packages_the_program_and_its_libraries() -> Result<()> {
         "cluster",
         "config",
         "connection",
+        "daemon",
         "endpoint",
         "frontend",
         "json",

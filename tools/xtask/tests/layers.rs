@@ -7,7 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The directories in `crates/`, from the top layer to the bottom one.
-const LAYERS: [&str; 7] = ["server", "monitoring", "frontend", "proxy", "connection", "config", "resp"];
+const LAYERS: [&str; 8] =
+    ["server", "monitoring", "frontend", "proxy", "daemon", "connection", "config", "resp"];
 
 /// The crates with the data structures of module types.
 const DATA_STRUCTURES: [&str; 2] = ["json", "probabilistic"];
@@ -46,8 +47,10 @@ fn data_structures_depend_only_on_the_value_interfaces() {
 
 #[test]
 fn top_level_modules_form_no_import_cycle() {
-    // The modules of `proxy` are peers, which share the state in its root.
-    for layer in LAYERS.into_iter().filter(|layer| *layer != "proxy").chain(DATA_STRUCTURES) {
+    // The modules of `proxy` are peers, which share the state in its root. Those of `daemon` import no other.
+    for layer in
+        LAYERS.into_iter().filter(|layer| !["proxy", "daemon"].contains(layer)).chain(DATA_STRUCTURES)
+    {
         let imports = imports(&crate_dir(layer).join("src"));
         assert!(imports.values().any(|imported| !imported.is_empty()), "no imports found in {layer}");
         for (module, imported) in &imports {

@@ -4,8 +4,6 @@ use crate::settings::{Config, ROWS, ServerSetting, cluster};
 use crate::values::LogLevel;
 use crate::values::spelling::Form;
 use kvorum_cluster::{ClusterSetting, SETTINGS, Unit};
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 
 /// Names that Redis has for settings of a server.
 const ALIASES: [(&str, &str); 5] = [
@@ -90,7 +88,7 @@ impl Setting {
     pub(crate) fn set(self, config: &mut Config, value: &[u8]) -> Result<Option<String>, String> {
         match (self, std::str::from_utf8(value)) {
             (Setting::Own(ServerSetting { field: "dir", .. }), Err(_)) => {
-                config.dir = OsStr::from_bytes(value).into()
+                config.dir = kvorum_platform::text::os_string(value.to_vec()).into()
             }
             (Setting::Own(ServerSetting { field: "requirepass", .. }), Err(_)) => {
                 config.requirepass = value.into()

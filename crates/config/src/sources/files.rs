@@ -4,7 +4,6 @@ use super::{ConfigError, Directive, Place, redis_conf, toml};
 use kvorum_keyspace::glob;
 use std::ffi::OsStr;
 use std::io::Read;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Most bytes of a file. The redis.conf that comes with Redis has a tenth of it.
@@ -70,19 +69,22 @@ pub(super) fn with_includes(mut pending: Vec<Directive>) -> Result<Vec<Directive
 
 /// The files of an `include`, by name. They are looked for beside the including file, and then in the working directory.
 fn included(directive: &Directive) -> Vec<PathBuf> {
-    let written = Path::new(OsStr::from_bytes(&directive.value));
+    let written = kvorum_platform::text::os_string(directive.value.clone());
+    let written = Path::new(&written);
     let beside = match &directive.place {
         Place::Line { file, .. } => file.with_file_name("").join(written),
         _ => Path::new(".").join(written),
     };
-    let Some(pattern) =
-        written.file_name().map(OsStr::as_bytes).filter(|name| name.iter().any(|byte| b"*?[".contains(byte)))
+    let Some(pattern) = written
+        .file_name()
+        .map(OsStr::as_encoded_bytes)
+        .filter(|name| name.iter().any(|byte| b"*?[".contains(byte)))
     else {
         return vec![if beside.exists() || !written.exists() { beside } else { written.to_owned() }];
     };
     let entries = std::fs::read_dir(super::paths::folder_of(&beside)).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = entries
-        .filter(|entry| glob::matches(pattern, entry.file_name().as_bytes(), false))
+        .filter(|entry| glob::matches(pattern, entry.file_name().as_encoded_bytes(), false))
         .map(|entry| entry.path())
         .collect();
     paths.sort();

@@ -10,8 +10,8 @@ use crate::settings::{Config, cluster, is_secret_setting};
 use crate::values::spelling::{Form, flag};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches};
+use kvorum_platform::text::os_string;
 use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::sync::LazyLock;
 
 /// The hidden flag that carries a flag of redis-server, as `name=value`.
@@ -61,13 +61,13 @@ impl Source {
         let mut is_password = false;
         let mut has_user = false;
         for arg in args {
-            let flag = arg.as_bytes().strip_prefix(b"--").unwrap_or_default();
+            let flag = arg.as_encoded_bytes().strip_prefix(b"--").unwrap_or_default();
             let name_end = flag.iter().position(|byte| *byte == b'=' || byte.is_ascii_whitespace());
             let name = first_word(flag);
             let is_secret = name == "pass" || is_secret_setting(name.as_bytes());
             has_user = name == "user" || has_user && name.is_empty();
             // In the rules of a user, a password follows `>` or `<`.
-            let rule = arg.as_bytes().iter().position(|byte| has_user && b"<>".contains(byte));
+            let rule = arg.as_encoded_bytes().iter().position(|byte| has_user && b"<>".contains(byte));
             let hidden = match (name_end, rule) {
                 _ if is_password => arg.len(),
                 (Some(end), _) if is_secret => flag.len() - end - 1,
@@ -75,9 +75,9 @@ impl Source {
                 _ => 0,
             };
             is_password = is_secret && name_end.is_none();
-            let mut bytes = arg.as_bytes().to_vec();
+            let mut bytes = arg.as_encoded_bytes().to_vec();
             bytes[arg.len() - hidden..].fill(b'*');
-            redacted.push(OsString::from_vec(bytes));
+            redacted.push(os_string(bytes));
         }
         redacted
     }
@@ -89,7 +89,7 @@ impl Source {
     pub fn normalize(args: impl IntoIterator<Item = OsString>) -> Result<Vec<OsString>, ConfigError> {
         let (mut args, mut normalized) = (args.into_iter().peekable(), Vec::new());
         while let Some(arg) = args.next() {
-            let flag_text = arg.as_bytes().strip_prefix(b"--").unwrap_or_default();
+            let flag_text = arg.as_encoded_bytes().strip_prefix(b"--").unwrap_or_default();
             let (name, attached) = match read_as_line(flag_text)? {
                 Some(directive) => (directive.name, Some(directive.value)),
                 None => split(flag_text),
@@ -106,7 +106,7 @@ impl Source {
                     continue;
                 }
             };
-            let is_value = |next: &OsString, is_first: bool| match (form, next.as_bytes()) {
+            let is_value = |next: &OsString, is_first: bool| match (form, next.as_encoded_bytes()) {
                 (Form::Flag, _) => is_first && next.to_str().and_then(flag).is_some(),
                 // A password may look like a flag.
                 (_, [b'-', b'-', rest @ ..]) => is_first && is_secret && !is_known(&first_word(rest)),
@@ -120,11 +120,13 @@ impl Source {
             let mut words = Vec::from_iter(attached.clone());
             while let Some(word) = args.next_if(|next| attached.is_none() && is_value(next, words.is_empty()))
             {
-                words.push(word.into_vec());
+                words.push(word.into_encoded_bytes());
             }
             // Otherwise the rest of a password would be reported as a missing configuration file.
             if is_secret
-                && args.peek().is_some_and(|next| !next.as_bytes().starts_with(b"-") && !is_file(next))
+                && args
+                    .peek()
+                    .is_some_and(|next| !next.as_encoded_bytes().starts_with(b"-") && !is_file(next))
             {
                 return Err(not_one_value(&name));
             }
@@ -135,16 +137,16 @@ impl Source {
             if words.is_empty() && form == Form::Flag {
                 // A next word that is no file is a wrong value, not the configuration file.
                 let is_wrong = |next: &OsString| {
-                    next.as_bytes().iter().all(u8::is_ascii_alphanumeric)
+                    next.as_encoded_bytes().iter().all(u8::is_ascii_alphanumeric)
                         && !std::path::Path::new(next).exists()
                 };
-                joined.extend(args.next_if(is_wrong).map_or(b"yes".to_vec(), OsString::into_vec));
+                joined.extend(args.next_if(is_wrong).map_or(b"yes".to_vec(), OsString::into_encoded_bytes));
             } else if words.is_empty() && Setting::named(&name).is_some() {
                 // clap says that the value is missing.
                 joined.pop();
             }
             joined.extend(words.join(&b' '));
-            normalized.push(OsString::from_vec(joined));
+            normalized.push(os_string(joined));
         }
         Ok(normalized)
     }
@@ -264,7 +266,7 @@ impl clap::FromArgMatches for Source {
         let (mut flags, mut trial) = (Vec::new(), Config::default());
         for (name, setting) in NAMES.iter() {
             for (index, value) in given(name) {
-                let directive = of_flag(name, value.as_bytes());
+                let directive = of_flag(name, value.as_encoded_bytes());
                 let refuse = |why| {
                     clap::Error::raw(ErrorKind::ValueValidation, format!("{}\n", directive.refused(why)))
                 };
@@ -273,7 +275,7 @@ impl clap::FromArgMatches for Source {
             }
         }
         for (index, text) in given(OF_REDIS) {
-            let (name, value) = split(text.as_bytes());
+            let (name, value) = split(text.as_encoded_bytes());
             flags.push((index, of_flag(&name, &value.unwrap_or_default())));
         }
         flags.sort_by_key(|(index, _)| *index);

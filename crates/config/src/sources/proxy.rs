@@ -98,6 +98,8 @@ pub struct ProxyConfig {
     pub follows_successor: bool,
     /// Replacements for the base ports that servers announce.
     pub addresses: PeerAddresses,
+    /// Whether it serves one application, so that `protected-mode` admits only the clients of its own system user.
+    pub is_child: bool,
     /// TLS towards the servers, if it is enabled.
     pub tls: Option<UpstreamTls>,
 }
@@ -121,6 +123,11 @@ impl ProxyFlags {
     pub fn with(mut self, name: &str, value: Option<impl ToString>) -> ProxyFlags {
         self.0.extend(value.map(|value| (name.to_owned(), value.to_string())));
         self
+    }
+
+    /// Whether a flag or its variable is set.
+    pub fn has(&self, name: &str, env: Env<'_>) -> bool {
+        self.get(name, env).is_some()
     }
 
     /// The value of a flag, or else of its variable.
@@ -156,6 +163,7 @@ impl ProxyConfig {
             .unwrap_or_default(),
             follows_successor: parsed(flags.get("follow-successor", env), parse_flag)?.unwrap_or(true),
             addresses: parsed(flags.get("upstream-addresses", env), str::parse)?.unwrap_or_default(),
+            is_child: false,
             tls: upstream_tls(env, flags)?,
         })
     }
@@ -210,7 +218,7 @@ fn own_settings(env: Env<'_>, flags: &ProxyFlags) -> BTreeSet<String> {
     let is_own = |name: &String| match Setting::named(name) {
         Some(Setting::Own(row)) => {
             let is_followed = row.is_client_limit() || name == "endpoint-topology";
-            !is_followed || flags.get(name, env).is_some()
+            !is_followed || flags.has(name, env)
         }
         _ => false,
     };

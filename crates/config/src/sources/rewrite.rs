@@ -10,7 +10,6 @@ use crate::settings::{Config, ROWS, Settings};
 use kvorum_cluster::{ClusterSetting, NOTIFY_EVENTS, SettingValue};
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use toml_edit::{DocumentMut, Item, Value};
 
@@ -208,7 +207,7 @@ pub fn replace_file(path: &Path, text: &[u8]) -> io::Result<()> {
     let mut file = File::create_new(&draft)?;
     if let Ok(old) = fs::metadata(path) {
         // Only root can keep another user as the owner.
-        let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+        let _ = kvorum_platform::fs::copy_owner(&old, &file);
         file.set_permissions(old.permissions())?;
     }
     file.write_all(text)?;

@@ -9,7 +9,7 @@ use kvorum_keyspace::Command;
 use kvorum_platform::net::{Hangup, hangup};
 use kvorum_replica::LongRead;
 use parking_lot::Mutex;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use socket2::Socket;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -51,7 +51,7 @@ struct RunningRead {
 
 #[derive(Debug)]
 struct WatchedSocket {
-    socket: OwnedFd,
+    socket: Socket,
     next_poll: Instant,
 }
 
@@ -75,15 +75,12 @@ impl LongReads {
     }
 
     /// Lets the long read of a connection watch its socket, if it has one. Without a free file descriptor, the read runs to its end.
-    pub fn watch(&self, client: &Arc<Client>, socket: BorrowedFd<'_>) {
+    pub fn watch(&self, client: &Arc<Client>, socket: &Socket) {
         let is_own = |read: &Arc<RunningRead>| matches!(&read.client, ReadClient::Connection(own) if Arc::ptr_eq(own, client));
         let Some(read) = self.0.lock().iter().filter_map(Weak::upgrade).find(is_own) else { return };
         let mut watched = read.socket.lock();
         if watched.is_none() {
-            *watched = socket
-                .try_clone_to_owned()
-                .ok()
-                .map(|socket| WatchedSocket { socket, next_poll: read.began });
+            *watched = socket.try_clone().ok().map(|socket| WatchedSocket { socket, next_poll: read.began });
         }
     }
 

@@ -21,6 +21,7 @@ mod saves;
 pub mod server;
 pub(crate) mod site;
 pub mod state;
+pub mod status;
 pub mod tie_breaker;
 
 use crate::port::routers::Routers;

@@ -93,6 +93,7 @@ impl LiveSettings {
             awaits_level: Flag::default(),
             is_replaced: Flag::default(),
             is_blocked: Flag::default(),
+            is_child: Flag::default(),
             followed_topology: kvorum_config::EndpointTopology::Auto.into(),
             stalls: Arc::clone(&self.stalls),
             is_cut_off: Arc::default(),

@@ -277,7 +277,7 @@ impl DataPorts {
     fn open_stand_in(&mut self) -> Result<(), ServeError> {
         let _there = self.node.runtime_of_first_shard().enter();
         let address = SocketAddr::new(self.server.settings.start.bind, self.node.config().base_port);
-        let listener = open_listener(address).map_err(|source| ServeError::Listen { address, source })?;
+        let listener = open_listener(address).map_err(|source| ServeError::listen(address, source))?;
         let (stop, stopped) = watch::channel(());
         let stand_in = EndpointListener::at_base_port(
             Arc::clone(&self.endpoint.port),
@@ -315,7 +315,7 @@ impl DataPorts {
         let node = self.node.config();
         let number = node.base_port + offset;
         let address = SocketAddr::new(self.server.settings.start.bind, number);
-        let listener = open_listener(address).map_err(|source| ServeError::Listen { address, source })?;
+        let listener = open_listener(address).map_err(|source| ServeError::listen(address, source))?;
         let peer_port = node.base_port + PEER_PORT_OFFSET;
         let mut port = Port::new(number, peer_port, self.node.server().server_hex, Arc::clone(&self.server));
         port.tracking = Tracking::new(self.node.memory_pool());

@@ -42,7 +42,7 @@ pub(super) fn listen(
 ) -> Result<JoinHandle<()>, ServeError> {
     let runtime = node.runtime_of_first_shard().clone();
     let _there = runtime.enter();
-    let (tcp, unix) = open_listeners(&endpoint.port.settings.start)?;
+    let (tcp, unix) = open_listeners(&endpoint.port.settings.start, None)?;
     endpoint.port.server.all_ports.has_endpoint_port.set(tcp.is_some());
     Ok(tokio::spawn(
         EndpointListener::new(Arc::clone(&endpoint.port), spawner(endpoint, node)).listen(tcp, unix, stopped),

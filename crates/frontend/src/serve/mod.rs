@@ -212,7 +212,7 @@ fn open_sentinel(node: &Node, server: &Arc<ServerContext>) -> Result<Option<Sent
                              sentinel-port)");
             return Ok(None);
         }
-        Err(source) => return Err(ServeError::Listen { address, source }),
+        Err(source) => return Err(ServeError::listen(address, source)),
     };
     let peer_port = node.config().base_port + PEER_PORT_OFFSET;
     let id = node.server().server_hex;

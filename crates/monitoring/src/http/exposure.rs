@@ -1,13 +1,13 @@
 //! Decides from where keys and values may be requested.
 //!
 //! Contract: by default, the HTTP port shows no keys to a machine that the client ports would not serve. The
-//! user's ACL permissions and the checks of [`guard`](super::guard) apply in addition.
+//! user's ACL permissions and the checks of [`guard`](kvorum_daemon::http::guard) apply in addition.
 
-use super::guard::without_port;
 use crate::key_browser::Login;
 use hyper::HeaderMap;
 use hyper::header::HOST;
 use kvorum_config::KeyBrowserAccess;
+use kvorum_daemon::http::guard::without_port;
 use kvorum_frontend::ServerStatus;
 use std::net::IpAddr;
 

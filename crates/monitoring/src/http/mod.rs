@@ -1,19 +1,16 @@
 //! The HTTP port: the web console, whether the process runs, whether the server is ready, its metrics, and the failovers that it saw.
 //!
-//! It only reads. It answers GET and HEAD of a few paths, one request per connection, in a short time. An answer costs the client ports only a
+//! It only reads. It answers GET and HEAD of a few paths. An answer costs the client ports only a
 //! short look at their counters.
 //!
-//! Probes get an answer whatever pages do. When all places are taken, the connection that has waited longest without a request is closed. And
-//! requests of pages, which may wait for other servers, have only half of the places.
+//! Probes get an answer whatever pages do. Requests of pages, which may wait for other servers, have only half of the port's connections.
 //!
 //! Browsers are asked for more than others, because any page can make them send requests ([`guard`]).
 
 mod assets;
 mod exposure;
-mod guard;
 mod keys;
 mod login;
-mod proxy;
 mod statistics;
 
 use crate::console::{Clients, Console};
@@ -21,183 +18,43 @@ use crate::history::Span;
 use crate::{connect, metrics};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
+use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use kvorum_frontend::{Permissions, ServerStatus, open_listener};
-use kvorum_proxy::ProxyStatus;
-use std::collections::VecDeque;
-use std::convert::Infallible;
+use kvorum_daemon::http::response::{PLAIN, PROMETHEUS, method_not_allowed, readiness, text};
+use kvorum_daemon::http::{HttpServer, Site, guard};
+use kvorum_frontend::{ClientTls, Permissions};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use std::{io, thread};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, oneshot};
-use tokio::task::{AbortHandle, JoinSet};
-use tracing::{debug, warn};
+use tokio::sync::Semaphore;
 
-/// How much the thread gives way to others, from 0 to 19.
-const NICE: i32 = 10;
-/// Connections at a time.
-const CONNECTIONS: usize = 64;
 /// Requests of pages at a time.
 const PAGE_REQUESTS: usize = 32;
-/// A client has this long to send its request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection lives no longer than this.
-const LIFETIME: Duration = Duration::from_secs(15);
-/// The largest request head.
-const HEAD_BYTES: usize = 16 * 1024;
-/// Pause after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-const PLAIN: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
-const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The answer to a request without TLS where that is required.
-const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\nThis server requires TLS: use https://\n";
-
-/// The headers of every answer. The page may run its own script and ask its own server. No text that gets into it can do more, and no other site
-/// can show it in a frame or read an answer.
-const HEADERS: [(&str, &str); 6] = [
-    (
-        "content-security-policy",
-        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-    ),
-    ("cross-origin-opener-policy", "same-origin"),
-    ("cross-origin-resource-policy", "same-origin"),
-    ("referrer-policy", "no-referrer"),
-    ("x-content-type-options", "nosniff"),
-    ("x-frame-options", "DENY"),
-];
-
-/// The open HTTP port. Dropping it closes the port.
-pub struct HttpServer {
-    _stop: oneshot::Sender<()>,
+/// The paths of a server.
+struct ServerSite {
+    console: Arc<Console>,
+    pages: Semaphore,
 }
 
-/// The process that the port belongs to.
-#[derive(Clone)]
-enum Site {
-    Server(Arc<Console>),
-    Proxy(Arc<ProxyStatus>),
-}
+impl Site for ServerSite {
+    fn tls(&self) -> Arc<ClientTls> {
+        Arc::clone(&self.console.status.context().tls)
+    }
 
-impl Site {
-    fn status(&self) -> ServerStatus {
-        match self {
-            Site::Server(console) => console.status.clone(),
-            Site::Proxy(proxy) => ServerStatus::of_proxy(proxy.context()),
-        }
+    async fn respond(&self, request: &Request<Incoming>, from: SocketAddr) -> Response<Full<Bytes>> {
+        respond((request, from), &self.console, &self.pages).await
     }
 }
 
-/// A connection, and whether its request has arrived.
-struct HttpClient {
-    task: AbortHandle,
-    has_asked: Arc<AtomicBool>,
-}
-
-/// Opens the port, and answers on a thread of its own. The thread has a low priority, so that pages delay no commands when the processors are busy.
+/// Opens the HTTP port of a server.
 ///
 /// # Errors
 /// When the port cannot be opened, or the thread cannot be started.
 pub fn serve_http(address: SocketAddr, console: Arc<Console>) -> io::Result<HttpServer> {
-    open(address, Site::Server(console))
-}
-
-/// Like [`serve_http`], with the probes and metrics of a proxy.
-///
-/// # Errors
-/// Like [`serve_http`].
-pub fn serve_proxy_http(address: SocketAddr, proxy: ProxyStatus) -> io::Result<HttpServer> {
-    open(address, Site::Proxy(Arc::new(proxy)))
-}
-
-fn open(address: SocketAddr, site: Site) -> io::Result<HttpServer> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let listener = {
-        let _there = runtime.enter();
-        open_listener(address)?
-    };
-    let (stop, stopped) = oneshot::channel();
-    thread::Builder::new().name("kvorum-http".to_owned()).spawn(move || {
-        if let Err(error) = kvorum_platform::cpu::lower_thread_priority(NICE) {
-            debug!(%error, "cannot lower the priority of the HTTP thread");
-        }
-        runtime.block_on(async {
-            tokio::select! {
-                () = serve(listener, site) => {}
-                _ = stopped => {}
-            }
-        });
-    })?;
-    Ok(HttpServer { _stop: stop })
-}
-
-async fn serve(listener: TcpListener, site: Site) {
-    let pages = Arc::new(Semaphore::new(PAGE_REQUESTS));
-    let mut connections = JoinSet::new();
-    let mut clients: VecDeque<HttpClient> = VecDeque::new();
-    loop {
-        tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => {
-                    clients.retain(|client| !client.task.is_finished());
-                    if clients.len() >= CONNECTIONS {
-                        let silent = clients.iter().position(|client| !client.has_asked.load(Ordering::Relaxed));
-                        // Without room the connection is closed, which tells a probe as much as a time-out would.
-                        let Some(silent) = silent.and_then(|at| clients.remove(at)) else { continue };
-                        silent.task.abort();
-                    }
-                    let has_asked = Arc::new(AtomicBool::new(false));
-                    let answering = answer(stream, site.clone(), Arc::clone(&pages), Arc::clone(&has_asked));
-                    let task = connections.spawn(async move {
-                        if tokio::time::timeout(LIFETIME, answering).await.is_err() {
-                            debug!("HTTP connection timed out");
-                        }
-                    });
-                    clients.push_back(HttpClient { task, has_asked });
-                }
-                Err(error) => {
-                    warn!(%error, "cannot accept an HTTP connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            },
-            Some(_) = connections.join_next() => {}
-        }
-    }
-}
-
-async fn answer(stream: TcpStream, site: Site, pages: Arc<Semaphore>, has_asked: Arc<AtomicBool>) {
-    let Ok(from) = stream.peer_addr() else { return };
-    let Some(stream) = site.status().negotiate_tls(stream, NEEDS_TLS).await else { return };
-    let service = service_fn(move |request: Request<Incoming>| {
-        has_asked.store(true, Ordering::Relaxed);
-        let site = site.clone();
-        let pages = Arc::clone(&pages);
-        async move {
-            Ok::<_, Infallible>(match site {
-                Site::Server(console) => respond((&request, from), &console, &pages).await,
-                Site::Proxy(status) => proxy::respond(&request, &status).await,
-            })
-        }
-    });
-    let served = http1::Builder::new()
-        .keep_alive(false)
-        .timer(TokioTimer::new())
-        .header_read_timeout(REQUEST_TIMEOUT)
-        .max_buf_size(HEAD_BYTES)
-        .serve_connection(TokioIo::new(stream), service)
-        .await;
-    if let Err(error) = served {
-        debug!(%error, "HTTP connection lost");
-    }
+    kvorum_daemon::http::open(address, ServerSite { console, pages: Semaphore::new(PAGE_REQUESTS) })
 }
 
 async fn respond(
@@ -335,19 +192,6 @@ async fn respond_with_json(
     text(StatusCode::OK, JSON, console.details(span, user).await + "\n")
 }
 
-fn method_not_allowed() -> Response<Full<Bytes>> {
-    let mut response = text(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "method not allowed: use GET or HEAD\n");
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-    response
-}
-
-fn readiness(reasons: &[String]) -> Response<Full<Bytes>> {
-    match reasons {
-        [] => text(StatusCode::OK, PLAIN, "ok\n"),
-        reasons => text(StatusCode::SERVICE_UNAVAILABLE, PLAIN, reasons.join("\n") + "\n"),
-    }
-}
-
 fn refused(part: login::Part, refusal: login::Refusal) -> Response<Full<Bytes>> {
     use login::{Part, Refusal};
     let (status, why) = match (part, refusal) {
@@ -367,18 +211,6 @@ fn refused(part: login::Part, refusal: login::Refusal) -> Response<Full<Bytes>> 
         response
             .headers_mut()
             .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"Kvorum\", charset=\"UTF-8\""));
-    }
-    response
-}
-
-fn text(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(body.into()));
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    for (name, value) in HEADERS {
-        headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
     }
     response
 }

@@ -3,7 +3,7 @@
 //! Every replica applies the writes of its shard, so only the leader counts them and the data.
 
 use super::growth;
-use crate::metrics::gets_and_sets;
+use kvorum_daemon::metrics::ports::gets_and_sets;
 use kvorum_frontend::PortSnapshot;
 use kvorum_keyspace::{Keyspace, Stats};
 use kvorum_node::Shard;

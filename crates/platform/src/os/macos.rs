@@ -10,7 +10,8 @@ use std::time::{Duration, SystemTime};
 
 use rustix::io::Errno;
 
-use super::{Features, Native, posix};
+use super::features::{Features, Native};
+use super::posix;
 use crate::cpu::CpuUsage;
 use crate::memory::MemoryUsage;
 use crate::process::ProcessState;

@@ -1,107 +1,33 @@
 //! The code that differs between operating systems.
 //!
-//! `native` is `linux` or `macos`. Both have the same functions for calls that no POSIX call can replace.
-//! All other calls are methods of [`Features`], whose default bodies are the portable fallbacks.
+//! `native` is `linux`, `macos` or `windows`, and has the calls that no POSIX call can replace. `family` is `posix`
+//! or `windows`. All other calls are methods of what `features` returns.
 
 #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only Linux finds a control group"))]
 pub(crate) mod cgroup;
+#[cfg(unix)]
+mod features;
 #[cfg(target_os = "linux")]
 pub(crate) mod linux;
 #[cfg(target_os = "macos")]
 pub(crate) mod macos;
+#[cfg(unix)]
 pub(crate) mod posix;
 #[cfg(test)]
+#[cfg(unix)]
 mod tests;
 mod text;
+#[cfg(windows)]
+pub(crate) mod windows;
 
-#[cfg(not(any(target_os = "linux", target_os = "macos")))]
-compile_error!("Kvorum supports only Linux and macOS");
+#[cfg(not(any(target_os = "linux", target_os = "macos", windows)))]
+compile_error!("Kvorum supports only Linux, macOS and Windows");
 
-use std::fs::File;
-use std::io;
-use std::net::SocketAddr;
-use std::ops::Range;
-use std::os::fd::BorrowedFd;
-use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
-use std::time::Duration;
-
-use self::cgroup::Cgroup;
 #[cfg(target_os = "linux")]
 pub(crate) use self::linux as native;
 #[cfg(target_os = "macos")]
 pub(crate) use self::macos as native;
-use crate::PORTABLE_VARIABLE;
-use crate::net::PortHolder;
-
-/// Calls that have a portable fallback. The public functions that use them state their contracts.
-pub(crate) trait Features {
-    fn preallocate(&self, file: &File, bytes: u64) -> io::Result<()> {
-        posix::extend_with_zeros(file, bytes)
-    }
-
-    fn start_writeback(&self, _file: &File, _bytes: Range<u64>) {}
-
-    fn disable_copy_on_write(&self, _dir: &Path) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn total_memory_bytes(&self) -> Option<u64> {
-        posix::total_memory_bytes()
-    }
-
-    fn cgroup(&self) -> Option<Cgroup> {
-        None
-    }
-
-    fn allow_huge_pages(&self, _allow: bool) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn port_holder(&self, _addr: SocketAddr) -> Option<PortHolder> {
-        None
-    }
-
-    fn caller_user(&self, _from: SocketAddr, _to: SocketAddr) -> Option<u32> {
-        Some(crate::process::user())
-    }
-
-    fn listener_user(&self, _addr: SocketAddr) -> Option<u32> {
-        Some(crate::process::user())
-    }
-
-    fn since_last_data(&self, _socket: BorrowedFd<'_>) -> Option<Duration> {
-        None
-    }
-
-    fn terminate_with_parent(&self) -> io::Result<()> {
-        posix::watch_parent()
-    }
-
-    fn executable(&self) -> io::Result<PathBuf> {
-        std::env::current_exe()
-    }
-
-    fn overwrite_arguments(&self, _terminated: &[u8]) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn open_files(&self) -> u64 {
-        posix::count_descriptors("/dev/fd")
-    }
-}
-
-/// Uses what this system offers.
-struct Native;
-
-/// Uses only the fallbacks.
-struct Portable;
-
-impl Features for Portable {}
-
-/// The implementation for this process.
-pub(crate) fn features() -> &'static dyn Features {
-    static IS_PORTABLE: LazyLock<bool> =
-        LazyLock::new(|| std::env::var_os(PORTABLE_VARIABLE).is_some_and(|value| value == "1"));
-    if *IS_PORTABLE { &Portable } else { &Native }
-}
+#[cfg(windows)]
+pub(crate) use self::windows::{self as family, self as native, features};
+#[cfg(unix)]
+pub(crate) use self::{features::features, posix as family};

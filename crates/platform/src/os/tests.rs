@@ -1,12 +1,15 @@
 //! The contracts of [`Features`], for the native and the portable implementation alike.
 //! `crates/server/tests/binary/portable.rs` covers `terminate_with_parent`, which needs processes.
 
+use std::fs::File;
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 
-use super::*;
+use super::features::{Features, Native, Portable};
+use super::native;
 
 const BOTH: [(&str, &dyn Features); 2] = [("native", &Native), ("portable", &Portable)];
 

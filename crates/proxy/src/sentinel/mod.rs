@@ -32,7 +32,7 @@ pub(crate) fn open(
 ) -> Result<Option<SentinelPort>, ServeError> {
     let config = &blueprint.clients;
     let Some(address) = config.sentinel() else { return Ok(None) };
-    let listener = open_listener(address).map_err(|source| ServeError::Listen { address, source })?;
+    let listener = open_listener(address).map_err(|source| ServeError::listen(address, source))?;
     let server = blueprint.settings.context(Control::default(), MemoryPool::default(), "");
     let all = blueprint.shares;
     server.allowance.set(Shares { connections: all.connections / CONNECTION_RATIO, ..all });

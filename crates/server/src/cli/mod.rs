@@ -20,7 +20,6 @@ mod manual;
 mod migrate;
 mod output;
 mod process;
-mod proxy;
 mod redact;
 mod secret;
 mod server;
@@ -86,7 +85,7 @@ enum Command {
     Server(Box<server::Args>),
     /// Run a proxy next to an application, which hides shards and server failures from its clients
     #[command(after_help = PROXY_EXAMPLES)]
-    Proxy(proxy::Args),
+    Proxy(kvorum_proxy::program::Args),
     /// Validate a server configuration without starting the server
     #[command(subcommand)]
     Config(config::Command),
@@ -150,7 +149,7 @@ pub(crate) fn run() -> ExitCode {
     let done = match command {
         Command::Dev(args) => dev::run(args),
         Command::Server(args) => server::run(*args),
-        Command::Proxy(args) => proxy::run(&args),
+        Command::Proxy(args) => kvorum_proxy::program::run(&args, kvorum::VERSION).map_err(Into::into),
         Command::Cluster { command, credentials, client } => client.load().and_then(|access| {
             let admin = credentials.load(&access)?;
             show_during(|| cluster::run(command, &admin, &access))

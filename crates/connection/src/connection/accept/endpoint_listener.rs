@@ -8,20 +8,17 @@ use super::intake::Intake;
 use super::listener::{self, ACCEPT_PAUSE, REFUSAL_INTERVAL};
 use crate::client::Client;
 use crate::connection::transport::socket::ClientSocket;
-use crate::port::{BACKLOG, Port};
+use crate::port::Port;
 use crate::stats::clock;
 use futures::future::BoxFuture;
+use kvorum_platform::net::number_of;
+use kvorum_platform::unix_socket::{UnixListener, UnixStream};
 use socket2::SockRef;
-use std::fs::Permissions;
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -142,7 +139,7 @@ impl EndpointListener {
             return self.report_refusals();
         }
         port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
-        let client = port.clients.enter(here, here, stream.as_raw_fd());
+        let client = port.clients.enter(here, here, number_of(&SockRef::from(&stream)));
         let stream = stream.into_std();
         self.spawn(client, async { stream.and_then(UnixStream::from_std).ok().map(ClientSocket::Unix) });
     }
@@ -170,20 +167,4 @@ impl EndpointListener {
         }
         is_due
     }
-}
-
-/// Listens on a unix socket. It replaces a socket file on which nobody listens, and no other file.
-pub fn open_unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
-    let is_socket = path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket());
-    let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-    if is_socket && std::os::unix::net::UnixStream::connect(path).is_err_and(is_refused) {
-        std::fs::remove_file(path)?;
-    }
-    let socket = socket2::Socket::new(socket2::Domain::UNIX, socket2::Type::STREAM, None)?;
-    socket.bind(&socket2::SockAddr::unix(path)?)?;
-    // No client can connect before the socket listens.
-    std::fs::set_permissions(path, Permissions::from_mode(mode))?;
-    socket.listen(BACKLOG.cast_signed())?;
-    socket.set_nonblocking(true)?;
-    UnixListener::from_std(std::os::fd::OwnedFd::from(socket).into())
 }

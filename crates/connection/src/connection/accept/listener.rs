@@ -13,15 +13,15 @@ use crate::stats::clock::NextTurn;
 use crate::stats::{SAMPLE_INTERVAL, clock};
 use futures::FutureExt;
 use kvorum_config::{Settings, TlsMode};
+use kvorum_platform::net;
 use kvorum_tls::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tracing::{error, warn};
@@ -54,12 +54,7 @@ pub const DENIED: &str = "DENIED Redis is running in protected mode because prot
 /// # Errors
 /// When the address is in use, or may not be used.
 pub fn open_listener(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    // Accepted sockets inherit this option.
-    socket.set_nodelay(true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
+    TcpListener::from_std(net::listen(address, BACKLOG)?)
 }
 
 /// Accepts connections of a port until `stopped` closes, and spawns what `serve` returns for each. Then it sets
@@ -205,7 +200,7 @@ pub(in crate::connection) fn admit(
     check_admission(port, peer)?;
     keep_alive(stream, &port.settings);
     port.stats.connections_received.fetch_add(1, Ordering::Relaxed);
-    let client = port.clients.enter(peer, local, stream.as_raw_fd());
+    let client = port.clients.enter(peer, local, net::number_of(&SockRef::from(stream)));
     client.awaits_admission.set(is_early);
     Ok(client)
 }

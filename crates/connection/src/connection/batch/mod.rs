@@ -285,7 +285,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             let socket = self.wire.socket().descriptor();
             poll_fn(|cx| {
                 let outcome = read.as_mut().poll(cx);
-                if let Some(socket) = socket.filter(|_| outcome.is_pending()) {
+                if let Some(socket) = socket.as_ref().filter(|_| outcome.is_pending()) {
                     self.shared.port.long_reads.watch(&self.client, socket);
                 }
                 outcome.map(|outcome| outcome.is_ok())

@@ -4,7 +4,13 @@ use crate::client::auth::login;
 use crate::command::role::{Admission, Request};
 use crate::connection::request::hold::HOLD_INTERVAL;
 use crate::connection::*;
+use crate::port::Port;
 use kvorum_keyspace::Error;
+use kvorum_platform::net::is_own_user;
+
+/// The refusal of a proxy with `--child`.
+const OTHER_USER: &str = "DENIED The cluster has no password, so this proxy admits only processes of the system user \
+    who started it. Set requirepass on the servers, or start the proxy with --protected-mode no.";
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Whether [`complete_admission`](Self::complete_admission) is due. Data ports do not wait for the users, and
@@ -24,10 +30,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             None => self.await_cluster(|_| !port.server.users.are_unknown()).await,
         };
         // Protected mode cannot be applied on accept while it is unknown whether there is a password.
-        let admitted = known.and_then(|()| {
-            let is_refused = port.is_protected() && !self.client.is_local();
-            if is_refused { Err(Error::new(listener::DENIED)) } else { Ok(()) }
-        });
+        let admitted = match known {
+            Ok(()) if port.is_protected() => check_protected(&port, &self.client).await,
+            known => known,
+        };
         if let Err(error) = admitted {
             self.refuse_and_close(&error);
             return false;
@@ -113,5 +119,22 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             }
             tokio::time::sleep(HOLD_INTERVAL).await;
         }
+    }
+}
+
+/// Whether a port in protected mode admits a client.
+async fn check_protected(port: &Port, client: &Client) -> Result<(), Error> {
+    if !client.is_local() {
+        return Err(Error::new(listener::DENIED));
+    }
+    let from = client.peer;
+    let to = client.local;
+    // The client of a unix socket has no port, and has passed the socket's permissions.
+    if !port.server.is_child.is_on() || from.port() == 0 {
+        return Ok(());
+    }
+    match tokio::task::spawn_blocking(move || is_own_user(from, to)).await {
+        Ok(true) => Ok(()),
+        _ => Err(Error::new(OTHER_USER)),
     }
 }

@@ -1,13 +1,13 @@
 //! The socket of a client, and what the kernel knows about it.
 
+use kvorum_platform::unix_socket::UnixStream;
 use kvorum_tls::Stream;
+use socket2::SockRef;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::UnixStream;
 
 /// A stream of bytes between a client and this server.
 pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
@@ -18,7 +18,7 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     fn since_last_bytes(&self) -> Duration;
 
     /// Its file descriptor, if the kernel knows it.
-    fn descriptor(&self) -> Option<BorrowedFd<'_>>;
+    fn descriptor(&self) -> Option<SockRef<'_>>;
 }
 
 impl Socket for Stream {
@@ -27,11 +27,11 @@ impl Socket for Stream {
     }
 
     fn since_last_bytes(&self) -> Duration {
-        kvorum_platform::net::since_last_data(self.tcp()).unwrap_or_default()
+        kvorum_platform::net::since_last_data(&SockRef::from(self.tcp())).unwrap_or_default()
     }
 
-    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
-        Some(self.tcp().as_fd())
+    fn descriptor(&self) -> Option<SockRef<'_>> {
+        Some(self.tcp().into())
     }
 }
 
@@ -56,10 +56,10 @@ impl Socket for ClientSocket {
         }
     }
 
-    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+    fn descriptor(&self) -> Option<SockRef<'_>> {
         match self {
             ClientSocket::Tcp(stream) => stream.descriptor(),
-            ClientSocket::Unix(stream) => Some(stream.as_fd()),
+            ClientSocket::Unix(stream) => Some(stream.into()),
         }
     }
 }
@@ -111,7 +111,7 @@ impl Socket for tokio::io::DuplexStream {
         Duration::ZERO
     }
 
-    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+    fn descriptor(&self) -> Option<SockRef<'_>> {
         None
     }
 }

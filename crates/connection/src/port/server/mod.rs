@@ -67,6 +67,8 @@ pub struct ServerContext {
     pub is_replaced: Flag,
     /// Whether the server refuses to create a cluster beside another site.
     pub is_blocked: Flag,
+    /// In a proxy with `--child`: `protected-mode` admits only the clients of its own system user.
+    pub is_child: Flag,
     /// In a proxy: the `endpoint-topology` of its servers.
     pub followed_topology: parking_lot::Mutex<kvorum_config::EndpointTopology>,
     pub stalls: Arc<StallGuard>,

@@ -20,8 +20,9 @@ use rustix::fs::{
 use rustix::time::{ClockId, clock_gettime};
 
 use super::cgroup::Cgroup;
+use super::features::{Features, Native};
+use super::posix;
 use super::text::{field, number, read};
-use super::{Features, Native, posix};
 use crate::cpu::CpuUsage;
 use crate::memory::MemoryUsage;
 use crate::net::PortHolder;

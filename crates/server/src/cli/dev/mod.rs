@@ -38,8 +38,9 @@ use super::cluster::{self, Overview};
 use super::migrate;
 use super::output::{print, program, quoted};
 use super::process::lock::DirLock;
-use super::process::ports::{self, PortError};
-use super::process::signals::StopSignals;
+use super::process::ports;
+use kvorum_platform::net::PortError;
+use kvorum_platform::signals::StopSignals;
 
 /// The port of a plain Redis.
 const REDIS_PORT: u16 = 6379;
@@ -197,7 +198,7 @@ fn say(text: impl AsRef<str>) {
 }
 
 async fn play(plan: &Plan, servers: &mut [PlannedServer], dir: &Path, proxy_port: ProxyPort) -> Result<()> {
-    let mut stop = StopSignals::new()?;
+    let mut stop = StopSignals::new().context("installing signal handlers")?;
     let proxy = DevProxy::start(proxy_port, servers, dir)?;
     for server in &mut *servers {
         server.settings.extend(proxy.as_ref().map(DevProxy::server_flag));
@@ -205,7 +206,7 @@ async fn play(plan: &Plan, servers: &mut [PlannedServer], dir: &Path, proxy_port
     let mut children = Children::start(servers)?;
     let outcome = tokio::select! {
         Err(e) = watch(plan, servers, dir, proxy, &mut children) => Err(e),
-        () = stop.received() => Ok(()),
+        _ = stop.received() => Ok(()),
     };
     if children.all_ended() && outcome.is_err() && !servers.iter().any(RestartedServer::exists) {
         return outcome;
@@ -223,7 +224,7 @@ async fn stop_all(servers: &[PlannedServer], children: Children, signals: &mut S
         .filter(|server| children.running().all(|(number, _)| number != server.number))
         .filter_map(RestartedServer::terminate)
         .collect();
-    let second_signal = signals.received().shared();
+    let second_signal = signals.received().map(drop).shared();
     for Ended { server, how } in children.stop(second_signal.clone()).await {
         say(format!("kvorum: server-{server} {how} during shutdown\n"));
     }

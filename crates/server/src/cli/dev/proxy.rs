@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use kvorum_config::ProxyFlags;
+use kvorum_config::{ProxyConfig, ProxyFlags};
+use kvorum_daemon::logging::{self, Log};
 use kvorum_proxy::Proxy;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
@@ -18,8 +19,6 @@ use tracing_subscriber::fmt::writer::MakeWriterExt;
 use super::plan::PlannedServer;
 use super::tls::TlsFolder;
 use super::{POLL, REDIS_PORT, say};
-use crate::cli::proxy;
-use crate::cli::server::logging;
 
 /// The name of the log file in the directory of the playground.
 pub(super) const LOG: &str = "proxy.log";
@@ -69,7 +68,7 @@ impl DevProxy {
         if let Some(tls) = TlsFolder::of(dir, false) {
             flags = tls.proxy_flags(flags);
         }
-        let config = proxy::load(&flags)?;
+        let config = ProxyConfig::load(&|name| std::env::var(name).ok(), &flags)?;
         let path = dir.join(LOG);
         let file = File::options().create(true).append(true).open(&path);
         let file = file.with_context(|| format!("opening {}", path.display()))?;
@@ -81,8 +80,8 @@ impl DevProxy {
                 event.module_path().is_some_and(|path| path.starts_with("kvorum_connection::stats"));
             is_about_clients || is_on.load(Ordering::Relaxed)
         });
-        logging::start_with(&config.clients, file.and(warnings), false)?;
-        Ok(DevProxy { proxy: proxy::start(config)?, port, prints_warnings })
+        Log::start(&config.clients, vec![logging::to_writer(&config.clients, file.and(warnings), false)]);
+        Ok(DevProxy { proxy: Proxy::start(config, None)?, port, prints_warnings })
     }
 
     /// The flag with which the console of a server offers this proxy.

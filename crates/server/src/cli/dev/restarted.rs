@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 use super::children::STOP_TIMEOUT;
 use super::plan::PlannedServer;
 use crate::cli::process::lock::{self, LockError};
-use crate::cli::process::ports::{self, PortError};
+use crate::cli::process::ports;
+use kvorum_platform::net::PortError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

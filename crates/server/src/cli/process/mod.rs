@@ -1,8 +1,7 @@
-//! Resources of this process: its arguments, directory locks, ports, signals and runtime.
+//! Resources of this process: its arguments, directory locks, ports and runtime.
 
 pub(super) mod lock;
 pub(super) mod ports;
-pub(super) mod signals;
 
 use std::ffi::OsString;
 use std::sync::LazyLock;

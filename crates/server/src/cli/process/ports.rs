@@ -4,42 +4,13 @@
 //! that holds a busy port. Without that information (another system, another user's process), the error names only the port.
 //! Another process may still take a port between the check and its use; then the later bind reports the same error.
 
-use std::fmt;
-use std::io;
 use std::net::{SocketAddr, TcpListener};
 
-use kvorum_platform::net::{PortHolder, port_holder};
-
-/// Why a port cannot be used.
-#[derive(Debug)]
-pub(crate) enum PortError {
-    /// Another socket uses the port.
-    Busy(SocketAddr, Option<PortHolder>),
-    /// The system does not allow it: the port is privileged, or this machine does not have the address.
-    Refused(SocketAddr, io::Error),
-}
-
-impl fmt::Display for PortError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PortError::Busy(addr, Some(holder)) => {
-                write!(f, "port {} is in use by {} (pid {})", addr.port(), holder.program, holder.pid)
-            }
-            PortError::Busy(addr, None) => write!(f, "port {} is in use by another process", addr.port()),
-            PortError::Refused(addr, e) => write!(f, "cannot listen on {addr}: {e}"),
-        }
-    }
-}
-
-impl std::error::Error for PortError {}
+use kvorum_platform::net::{PortError, PortHolder};
 
 /// Checks that a process can listen on `addr` at this moment.
 pub(crate) fn check_free(addr: SocketAddr) -> Result<(), PortError> {
-    match TcpListener::bind(addr) {
-        Ok(_) => Ok(()),
-        Err(e) if e.kind() == io::ErrorKind::AddrInUse => Err(PortError::Busy(addr, port_holder(addr))),
-        Err(e) => Err(PortError::Refused(addr, e)),
-    }
+    TcpListener::bind(addr).map(drop).map_err(|error| PortError::new(addr, error))
 }
 
 /// Joins several errors into one sentence, and groups ports that the same process holds.
@@ -67,6 +38,7 @@ pub(crate) fn joined(errors: Vec<PortError>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kvorum_platform::net::port_holder;
     use kvorum_testkit::os::ports::PortBlock;
     use std::net::Ipv4Addr;
 

@@ -5,31 +5,30 @@
 //! On SIGHUP it reads the configuration again.
 //! If it cannot start, it prints one line on standard error and exits with 1. A server that no longer trusts its data directory starts again by itself, in the same process.
 
-pub(super) mod logging;
+mod logging;
 mod reload;
 mod systemd;
 
-use std::io;
-use std::os::unix::process::{CommandExt, parent_id};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow};
 use kvorum_cluster::OLDEST_SERVED_LEVEL;
 use kvorum_config::Config;
-use kvorum_frontend::{Control, Frontend, LiveSettings, ServeError, ServerStatus};
+use kvorum_daemon::logging::Log;
+use kvorum_frontend::{Control, Frontend, LiveSettings, ServerStatus};
 use kvorum_node::{Failure, Node};
+use kvorum_platform::signals::StopSignals;
 use kvorum_platform::{PORTABLE_VARIABLE, process};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use self::logging::Log;
 use self::reload::Reloads;
 use super::config::Sources;
 use super::process::lock::DirLock;
-use super::process::ports::{self, PortError};
-use super::process::signals::StopSignals;
+use super::process::ports;
 
 /// How long a server that stops may take to finish with its clients, to transfer its leaderships and to close its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -54,10 +53,10 @@ pub(crate) fn run(args: Args) -> Result<()> {
     kvorum_frontend::defer_huge_pages();
     kvorum_platform::memory::limit_system_arenas();
     if let Some(parent) = args.exit_with_parent {
-        exit_with_parent(parent)?;
+        process::terminate_with_parent(parent).context("watching the parent process")?;
     }
     let config = args.sources.load()?;
-    let log = logging::start(&config)?;
+    let log = logging::start(&config);
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
     for variable in TEST_VARIABLES.into_iter().filter(|name| std::env::var_os(name).is_some()) {
         warn!(
@@ -111,7 +110,7 @@ fn run_once(config: Config, sources: Sources, log: Log) -> Result<Ended> {
 }
 
 async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Result<Ended> {
-    let mut stop = StopSignals::new()?;
+    let mut stop = StopSignals::new().context("installing signal handlers")?;
     let reloads = Reloads::new(sources)?;
     let mut of_node = kvorum::node_config(&config);
     of_node.peer_tls = config.peer_tls()?;
@@ -150,7 +149,7 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
     let (failure, mut ended) = loop {
         let mut asked = false;
         let failure = tokio::select! {
-            () = stop.received() => None,
+            _ = stop.received() => None,
             () = control.asked() => {
                 asked = true;
                 None
@@ -158,7 +157,7 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
             why = node.failure() => Some(why.into()),
             ended = &mut clients => Some(match ended {
                 Ok(Ok(())) => anyhow!("the client listeners closed unexpectedly"),
-                Ok(Err(e)) => explain(e),
+                Ok(Err(e)) => e.into(),
                 Err(e) => e.into(),
             }),
         };
@@ -172,14 +171,14 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
         tokio::select! {
             biased;
             () = node.await_safe_exit(limit) => {}
-            () = stop.received() => {}
+            _ = stop.received() => {}
             why = node.failure() => break (Some(why.into()), true),
         }
         tokio::select! {
             () = drain(&node, &status) => if control.commit(asked) { break (None, false) },
             _ = &mut clients => break (None, true),
             () = control.withdrawn(), if asked => {}
-            () = stop.received() => {
+            _ = stop.received() => {
                 warn!("received a second signal; exiting immediately");
                 return Ok(Ended::Stopped);
             }
@@ -212,7 +211,7 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
             }
         }
         // A second signal stops the server at once. This loses no acknowledged write.
-        () = stop.received() => {
+        _ = stop.received() => {
             warn!("received a second signal; exiting immediately");
             asked_twice = true;
         }
@@ -228,26 +227,6 @@ async fn serve(config: Config, sources: Sources, settings: LiveSettings) -> Resu
 async fn drain(node: &Node, status: &ServerStatus) {
     let period = Duration::from_millis(status.settings().shutdown_drain_ms.get());
     node.drain(period, &|| status.has_clients_to_drain()).await;
-}
-
-/// If a port is in use, adds the program that uses it to the error.
-pub(super) fn explain(error: ServeError) -> anyhow::Error {
-    if let ServeError::Listen { address, ref source } = error
-        && source.kind() == io::ErrorKind::AddrInUse
-    {
-        return PortError::Busy(address, kvorum_platform::net::port_holder(address)).into();
-    }
-    error.into()
-}
-
-/// Arranges that this process gets SIGTERM when its parent exits.
-pub(super) fn exit_with_parent(parent: u32) -> Result<()> {
-    process::terminate_with_parent().context("watching the parent process")?;
-    // The parent may have ended before this call.
-    if parent_id() != parent {
-        bail!("the parent process has exited");
-    }
-    Ok(())
 }
 
 /// On btrfs, turns copy-on-write off for the files that are created in a data directory from now on. With it, a full disk refuses writes even

@@ -1,4 +1,4 @@
-//! File system operations that std lacks.
+//! The operations on a server's data files that std lacks.
 //!
 //! There is no sync here: use [`File::sync_data`] and [`File::sync_all`]. On macOS, std implements both with
 //! `F_FULLFSYNC`, which flushes the drive's cache. The `fsync` of libc and rustix does not.

@@ -1,18 +1,18 @@
 //! Snapshots of one client port: its counters, clients and slow commands.
 
+use crate::client::Client;
+use crate::client::leak::Activity;
+use crate::client::query::{ClientAction, ClientFilter, ClientQuery};
+use crate::limits::memory::rejections::OomCause;
+use crate::port::backend::Backend;
+use crate::port::long_reads::UnfinishedRead;
+use crate::port::presence::query_clients;
+use crate::port::{IMPORTER_NAME, OpenPort, Port, ServerContext};
+use crate::stats::histogram::Distribution;
+use crate::stats::keyspace::KeyspaceStats;
+use crate::stats::slowlog::SlowLogEntry;
+use crate::stats::{CommandStats, clock};
 use futures::future::BoxFuture;
-use kvorum_connection::client::Client;
-use kvorum_connection::client::leak::Activity;
-use kvorum_connection::client::query::{ClientAction, ClientFilter, ClientQuery};
-use kvorum_connection::limits::memory::rejections::OomCause;
-use kvorum_connection::port::backend::Backend;
-use kvorum_connection::port::long_reads::UnfinishedRead;
-use kvorum_connection::port::presence::query_clients;
-use kvorum_connection::port::{IMPORTER_NAME, OpenPort, Port};
-use kvorum_connection::stats::histogram::Distribution;
-use kvorum_connection::stats::keyspace::KeyspaceStats;
-use kvorum_connection::stats::slowlog::SlowLogEntry;
-use kvorum_connection::stats::{CommandStats, clock};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -26,12 +26,18 @@ pub struct PortStatus {
 }
 
 impl PortStatus {
-    pub(super) fn of_port(open: &dyn OpenPort) -> PortStatus {
+    pub fn of_port(open: &dyn OpenPort) -> PortStatus {
         PortStatus { port: Arc::clone(open.port()), replica: open.backend() }
     }
 
-    pub(super) fn of_sentinel_port(port: Arc<Port>) -> PortStatus {
+    pub fn of_sentinel_port(port: Arc<Port>) -> PortStatus {
         PortStatus { port, replica: None }
+    }
+
+    /// The endpoint of a server or proxy, if it has a listener or has had a client.
+    pub fn of_endpoint(server: &ServerContext) -> Option<PortStatus> {
+        let endpoint = server.all_ports.endpoint().filter(|endpoint| endpoint.port().is_in_use())?;
+        Some(PortStatus::of_port(&*endpoint))
     }
 
     /// The TCP port.

@@ -3,33 +3,29 @@
 //! Contract: a snapshot copies counters that commands maintain anyway. Only
 //! [`ServerStatus::connect`] changes a port, by adding a client.
 
-pub(crate) mod port;
-
-use self::port::PortStatus;
 use crate::backend::vacancy::{OpenPorts, Tenancy};
 use crate::serve::in_process;
 use crate::users::administrators::exposures;
-use futures::future::BoxFuture;
 use kvorum_cluster::{SettingValues, ShardId};
 use kvorum_config::Settings;
-use kvorum_connection::acl::{Hash, Reason, User, named};
+use kvorum_connection::acl::{Hash, User, named};
 use kvorum_connection::client::auth::login;
 use kvorum_connection::limits::memory::report::MemoryReport;
 use kvorum_connection::port::ServerContext;
-use kvorum_connection::port::server::tls::{TlsStatus, negotiate};
+use kvorum_connection::port::server::tls::TlsStatus;
+use kvorum_connection::port::status::PortStatus;
 use kvorum_connection::stats::notices::Notice;
 use kvorum_connection::stats::standalone_uses::StandaloneUses;
 use kvorum_keyspace::Args;
 use kvorum_node::NodeConfig;
 use kvorum_replica::{ClientUse, StandaloneFeature};
-use kvorum_tls::Stream;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 
 /// A handle for observing the client ports of a server.
 #[derive(Clone)]
@@ -43,10 +39,6 @@ pub struct ServerStatus {
 pub struct ServerSnapshot {
     /// The last memory measurement.
     pub memory: MemoryReport,
-    /// Failed logins and denied commands, by reason.
-    pub denials: Vec<(&'static str, u64)>,
-    /// Successful TLS handshakes.
-    pub tls_handshakes: u64,
     /// Connections that were refused for a failed or missing handshake.
     pub tls_refusals: u64,
     /// The values that this server's configuration gives to cluster-wide settings.
@@ -57,13 +49,13 @@ pub struct ServerSnapshot {
 }
 
 impl ServerStatus {
-    /// The state that a proxy has in common with a server: its endpoint, links and TLS.
-    pub fn of_proxy(proxy: Arc<ServerContext>) -> ServerStatus {
-        ServerStatus::new(proxy, OpenPorts::default())
-    }
-
     pub(crate) fn new(server: Arc<ServerContext>, open_ports: OpenPorts) -> ServerStatus {
         ServerStatus { server, open_ports }
+    }
+
+    /// The state that a server has in common with a proxy: its endpoint, links and TLS.
+    pub fn context(&self) -> &Arc<ServerContext> {
+        &self.server
     }
 
     /// The last client of this server or its proxies whose SELECT was rejected in the last ten minutes.
@@ -139,8 +131,6 @@ impl ServerStatus {
         };
         ServerSnapshot {
             memory: *server.all_ports.memory.lock(),
-            denials: Reason::WORDS.into_iter().zip(server.users.denials.counts()).collect(),
-            tls_handshakes: server.tls.handshakes.load(Ordering::Relaxed),
             tls_refusals: server.tls.refusals.load(Ordering::Relaxed),
             cluster_values: config.values.by_name().clone(),
             password_mark,
@@ -171,23 +161,12 @@ impl ServerStatus {
 
     /// The endpoint, if it has a listener or has had a client.
     pub fn endpoint(&self) -> Option<PortStatus> {
-        let endpoint = self.server.all_ports.endpoint().filter(|endpoint| endpoint.port().is_in_use())?;
-        Some(PortStatus::of_port(&*endpoint))
-    }
-
-    /// The counters of this process's links to shard leaders.
-    pub fn link_stats(&self) -> &kvorum_endpoint::LinkStats {
-        &self.server.links.stats
+        PortStatus::of_endpoint(&self.server)
     }
 
     /// The stalls after which this process has disconnected its clients.
     pub fn stalls(&self) -> &kvorum_endpoint::StallGuard {
         &self.server.stalls
-    }
-
-    /// How often subscribers of this process may have missed messages.
-    pub fn message_gaps(&self) -> u64 {
-        self.server.channels.gaps.count()
     }
 
     /// Every data port, the endpoint and the Sentinel port.
@@ -199,12 +178,6 @@ impl ServerStatus {
             .chain(self.endpoint())
             .chain(self.sentinel_port())
             .collect()
-    }
-
-    /// Applies the `tls` setting to an accepted connection. Returns `None` if it is refused or closed. A
-    /// client that lacks required TLS receives `refusal`.
-    pub fn negotiate_tls(&self, tcp: TcpStream, refusal: &'static [u8]) -> BoxFuture<'_, Option<Stream>> {
-        Box::pin(negotiate(tcp, &self.server.tls, refusal))
     }
 
     /// The permissions of a user, if these credentials are valid.

@@ -16,7 +16,7 @@ const PRIVATE_DOMAINS: [&str; 5] = ["localhost", "local", "internal", "test", "h
 
 /// Why a browser gets no answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Refusal {
+pub enum Refusal {
     /// The request is for a host name that may be foreign.
     Name,
     /// The request comes from another site.
@@ -24,7 +24,8 @@ pub(super) enum Refusal {
 }
 
 impl Refusal {
-    pub(super) fn text(self) -> &'static str {
+    /// The body of the answer.
+    pub fn text(self) -> &'static str {
         match self {
             Refusal::Name => {
                 "Host name not allowed. Use the server's IP address, or add the name to http-hosts.\n"
@@ -35,7 +36,7 @@ impl Refusal {
 }
 
 /// The host in `host:port`, `host` or `[address]:port`.
-pub(super) fn without_port(authority: &str) -> &str {
+pub fn without_port(authority: &str) -> &str {
     if let Some(rest) = authority.strip_prefix('[') {
         return rest.split_once(']').map_or("", |(address, _)| address);
     }
@@ -57,11 +58,7 @@ fn is_own(host: &str, is_known: impl Fn(&str) -> bool) -> bool {
 }
 
 /// Checks a request. `is_page` is set for the page itself, to which other sites may have links. `is_known` accepts further host names.
-pub(super) fn check(
-    headers: &HeaderMap,
-    is_page: bool,
-    is_known: impl Fn(&str) -> bool,
-) -> Result<(), Refusal> {
+pub fn check(headers: &HeaderMap, is_page: bool, is_known: impl Fn(&str) -> bool) -> Result<(), Refusal> {
     let text = |name: HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     // Every browser sends `Host`.
     let host = text(HOST);
