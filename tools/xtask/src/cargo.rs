@@ -76,8 +76,14 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
 
 /// Cargo's description of all packages that are built on this platform.
 pub(crate) fn metadata() -> Result<Value> {
-    let arguments = ["metadata", "--locked", "--format-version=1", "--filter-platform=host-tuple"];
-    Ok(serde_json::from_str(&output(&mut command(&arguments))?)?)
+    metadata_for(&["host-tuple"])
+}
+
+/// Like [`metadata`], for these platforms.
+pub(crate) fn metadata_for(platforms: &[&str]) -> Result<Value> {
+    let mut metadata = command(&["metadata", "--locked", "--format-version=1"]);
+    metadata.args(platforms.iter().map(|platform| format!("--filter-platform={platform}")));
+    Ok(serde_json::from_str(&output(&mut metadata)?)?)
 }
 
 /// Runs a command that builds. Returns its executables by the names of their targets; the unit tests of libraries and programs are left out.

@@ -10,12 +10,13 @@ use anyhow::{Context, Result};
 use crate::cargo::{self, target_dir, workspace};
 use crate::report::at_idle;
 
-const ARGUMENTS: [&str; 9] = [
+const ARGUMENTS: [&str; 10] = [
     "build",
     "--workspace",
     "--config=.cargo/e2e.toml",
     "--bin=kvorum",
     "--bin=kvorum-jepsen",
+    "--bin=kvorum-proxy",
     "--bin=kvorum-sim",
     "--test=e2e",
     "--test=simulation",

@@ -35,6 +35,10 @@ enum Task {
     Prepare,
     /// Builds the static binary with PGO, and makes an archive and a Debian package of it
     Package(package::Args),
+    /// Builds kvorum-proxy.exe for x86-64 Windows, and prints its path
+    Windows(package::windows::Args),
+    /// Builds the NuGet package with the .NET library and the proxies for Windows and Linux, and prints its path
+    Nuget(package::nuget::Args),
     /// Builds the static binary with profile-guided optimisation (PGO), and prints its path
     Pgo(pgo::Args),
     /// Type-checks all code for macOS and arm64 Linux
@@ -81,6 +85,8 @@ fn run(task: Task) -> Result<()> {
         Task::Notices => Ok(stdout().write_all(package::notices::text()?.as_bytes())?),
         Task::Prepare => runner::prepare_all(),
         Task::Package(args) => package::run(&args),
+        Task::Windows(args) => Ok(writeln!(stdout(), "{}", package::windows::build(&args)?.display())?),
+        Task::Nuget(args) => Ok(writeln!(stdout(), "{}", package::nuget::build(&args)?.display())?),
         Task::Pgo(args) => pgo::run(&args),
         Task::Chaos(args) => chaos::run(&args),
         Task::Portability(args) => portability::run(&args),

@@ -95,6 +95,13 @@ fn plan(missing: &BTreeSet<Tool>) -> Vec<InstallStep> {
     for (tool, packages, prefix) in [
         (Tool::Actionlint, "actionlint=1.7", tools::conda_environment()),
         (Tool::Mdbook, "mdbook=0.5", tools::mdbook_environment()),
+        (Tool::RustSource, tools::RUST_SOURCE_PACKAGES, tools::rust_source_environment()),
+        (Tool::Dotnet, "dotnet-sdk=10", tools::dotnet_environment()),
+        (
+            Tool::WindowsDotnet,
+            "--platform=win-64 --no-deps dotnet-runtime=10",
+            tools::windows_dotnet_environment(),
+        ),
         (Tool::Redis6, "redis-server=6.2", tools::redis6_environment()),
         (Tool::Redis8, "redis-server=8.6", tools::redis8_environment()),
         (

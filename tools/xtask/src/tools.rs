@@ -1,9 +1,9 @@
 //! What the full test suite needs besides Rust and a C compiler, and how to detect it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::cargo::{output, target_dir, workspace};
+use crate::cargo::{in_workspace, output, target_dir, workspace};
 use crate::pgo::profdata::LlvmProfdata;
 
 /// A prerequisite of some tests.
@@ -53,7 +53,23 @@ pub enum Tool {
     Docker,
     /// Helm, kubectl and a Kubernetes control plane.
     Kubernetes,
+    /// The C compiler and linker for Windows.
+    Mingw,
+    /// A Rust compiler with the source of its standard library, which it then builds for Windows.
+    RustSource,
+    /// Runs Windows programs.
+    Wine,
+    /// The .NET SDK.
+    Dotnet,
+    /// The .NET runtime for Windows, which runs under Wine.
+    WindowsDotnet,
+    /// The compiler and a runtime for .NET Framework.
+    Mono,
 }
+
+/// The newest compiler whose `rust-src` the test machines can get from conda-forge. It uses the system's linkers.
+pub(crate) const RUST_SOURCE_PACKAGES: &str =
+    "--no-deps rust=1.96.0 rust-src=1.96.0 rust-std-x86_64-unknown-linux-gnu=1.96.0";
 
 impl Tool {
     pub(crate) fn description(self) -> &'static str {
@@ -82,6 +98,12 @@ impl Tool {
             Tool::Kubernetes => {
                 "Helm, kubectl, etcd and the Kubernetes servers (or micromamba or conda, to install them)"
             }
+            Tool::Mingw => "MinGW-w64 for x86-64",
+            Tool::RustSource => "micromamba, to install rust and rust-src",
+            Tool::Wine => "Wine",
+            Tool::Dotnet => "the .NET 10 SDK (or micromamba or conda, to install it)",
+            Tool::WindowsDotnet => "micromamba, to install the .NET 10 runtime for Windows",
+            Tool::Mono => "Mono with its compiler",
         }
     }
 
@@ -107,6 +129,9 @@ impl Tool {
                             || find(program).is_some()
                     })
             }
+            Tool::RustSource => rust_source_environment().join("lib/rustlib/src").is_dir(),
+            Tool::Dotnet => output(dotnet().arg("--version")).is_ok_and(|line| line.starts_with("10.")),
+            Tool::WindowsDotnet => windows_dotnet().is_file(),
             Tool::Docker => self.missing_packages().is_empty() && succeeds("docker", &["info"]),
             _ => self.missing_packages().is_empty(),
         }
@@ -119,6 +144,10 @@ impl Tool {
             Tool::Root | Tool::Redis6 | Tool::Redis8 | Tool::Actionlint | Tool::Mdbook | Tool::Kubernetes => {
                 vec![]
             }
+            Tool::RustSource | Tool::Dotnet | Tool::WindowsDotnet => vec![],
+            Tool::Mingw => vec![("gcc-mingw-w64-x86-64-win32", has("x86_64-w64-mingw32-gcc"))],
+            Tool::Wine => vec![("wine", has("wine")), ("wine64", has("wine"))],
+            Tool::Mono => vec![("mono-devel", has("mcs") && Path::new("/usr/lib/mono/4.6.2-api").is_dir())],
             // Installed separately: many distributions lack this version, and apt-get would then install nothing.
             Tool::LlvmProfdata => vec![],
             Tool::Redis => vec![
@@ -249,6 +278,38 @@ pub(crate) fn mdbook_environment() -> PathBuf {
 /// Where [`Tool::Kubernetes`] is installed.
 pub fn kubernetes_environment() -> PathBuf {
     target_dir().join("kubernetes")
+}
+
+/// Where [`Tool::RustSource`] is installed.
+pub(crate) fn rust_source_environment() -> PathBuf {
+    target_dir().join("rust-source")
+}
+
+/// A command of [`Tool::Dotnet`] in the workspace: of the installed SDK, or else of the one on PATH.
+pub fn dotnet() -> Command {
+    let installed = dotnet_environment().join("lib/dotnet/dotnet");
+    let program = if installed.is_file() { installed } else { "dotnet".into() };
+    let mut command = in_workspace(program.as_os_str());
+    command.env("DOTNET_CLI_TELEMETRY_OPTOUT", "1").env("DOTNET_NOLOGO", "1");
+    command
+        .env("DOTNET_CLI_WORKLOAD_UPDATE_NOTIFY_DISABLE", "1")
+        .env("DOTNET_GENERATE_ASPNET_CERTIFICATE", "0");
+    // The machine may have no ICU library.
+    command.env("DOTNET_SYSTEM_GLOBALIZATION_INVARIANT", "1");
+    command
+}
+
+pub(crate) fn dotnet_environment() -> PathBuf {
+    target_dir().join("dotnet-sdk")
+}
+
+/// The program of [`Tool::WindowsDotnet`].
+pub fn windows_dotnet() -> PathBuf {
+    windows_dotnet_environment().join("dotnet/dotnet.exe")
+}
+
+pub(crate) fn windows_dotnet_environment() -> PathBuf {
+    target_dir().join("dotnet-windows")
 }
 
 /// Where packages of conda-forge are installed.

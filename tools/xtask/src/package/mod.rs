@@ -4,6 +4,8 @@
 //! `deploy/package`.
 
 pub mod notices;
+pub mod nuget;
+pub mod windows;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,7 +38,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<()> {
     let program = match &args.bin {
         Some(program) => program.clone(),
-        None if args.no_pgo => build_without_pgo(&args.build.profile)?,
+        None if args.no_pgo => build_statically("kvorum", &args.build.profile)?,
         None => pgo::build(&args.build.profile, args.build.profdata.as_deref())?,
     };
     for file in make(&program, &target_dir().join("packages"))? {
@@ -45,17 +47,20 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn build_without_pgo(profile: &str) -> Result<PathBuf> {
+/// Builds the binary that has the name of its package, without PGO.
+fn build_statically(package: &str, profile: &str) -> Result<PathBuf> {
     let build = [
         "rustc",
-        "--package=kvorum",
-        "--bin=kvorum",
+        "--package",
+        package,
+        "--bin",
+        package,
         "--profile",
         profile,
         "--",
         "-Ctarget-feature=+crt-static",
     ];
-    cargo::build(&build)?.remove("kvorum").context("cargo has built no kvorum")
+    cargo::build(&build)?.remove(package).with_context(|| format!("cargo has built no {package}"))
 }
 
 /// Makes the packages of `program` in `folder`. Returns the archive, the Debian package and the file with their checksums.

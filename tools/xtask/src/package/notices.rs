@@ -14,8 +14,8 @@ const PREFACE: &str = "\
 Kvorum is under the MIT licence or the Apache License 2.0, as you prefer. Parts of it derive from Lua and Redis,
 and are also under their licences.
 
-The program is linked statically with the GNU C Library, which is under the GNU Lesser General Public License 2.1
-or later. `cargo xtask package` in Kvorum's source links it with another version of that library.
+On Linux, the program is linked statically with the GNU C Library, which is under the GNU Lesser General Public License
+2.1 or later. `cargo xtask package` and `cargo xtask nuget` in Kvorum's source link it with another version of that library.
 
 It also contains Rust's standard library and these libraries. The licence texts follow the list.
 
@@ -30,13 +30,25 @@ const UNICODE: &str = include_str!("../../../../deploy/package/licences/Unicode-
 /// # Errors
 /// When cargo fails, or no licence text is known for a library.
 pub fn text() -> Result<String> {
-    let tree = ["tree", "--locked", "--package=kvorum", "--edges=normal,no-proc-macro", "--prefix=none"];
-    let tree = output(&mut cargo::command(&tree))?;
+    of("kvorum", &["host-tuple"])
+}
+
+/// Like [`text`], for the binaries of a package on these platforms.
+pub(super) fn of(package: &str, platforms: &[&str]) -> Result<String> {
+    let mut tree = cargo::command(&[
+        "tree",
+        "--locked",
+        "--package",
+        package,
+        "--edges=normal,no-proc-macro",
+        "--prefix=none",
+    ]);
+    let tree = output(tree.args(platforms.iter().map(|platform| format!("--target={platform}"))))?;
     let linked: BTreeSet<&str> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
 
     let mut file = PREFACE.to_owned();
     let mut owners: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    let metadata = cargo::metadata()?;
+    let metadata = cargo::metadata_for(platforms)?;
     for package in metadata["packages"].as_array().context("packages")? {
         let field = |name: &str| package[name].as_str().unwrap_or_default();
         // The lines of the workspace's own crates end with their paths, and so do not match.

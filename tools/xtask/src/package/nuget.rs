@@ -1,0 +1,71 @@
+//! `nuget`: the package `Kvorum.Proxy`, with the library of `dotnet/` and the proxy for x86-64 Windows and Linux.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use super::{VERSION, build_statically, notices, windows};
+use crate::cargo::{output, target_dir, workspace};
+use crate::prepare;
+use crate::tools::{self, Tool};
+
+/// Where Debian keeps the licences of the MinGW runtime, which the Windows executable contains.
+const MINGW_LICENCES: &str = "/usr/share/doc/mingw-w64-common/copyright";
+
+/// Arguments of `cargo xtask nuget`.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    build: windows::Args,
+    /// Package this static kvorum-proxy for Linux instead of building one
+    #[arg(long, value_name = "FILE")]
+    linux_bin: Option<PathBuf>,
+}
+
+/// Makes the package in `target/packages`, and returns its path.
+///
+/// # Errors
+/// When a tool is missing, or a build fails.
+pub fn build(args: &Args) -> Result<PathBuf> {
+    prepare::require(&[Tool::Dotnet, Tool::Mono])?;
+    let staging = target_dir().join("nuget");
+    fs::create_dir_all(&staging)?;
+    fs::copy(windows::build(&args.build)?, staging.join("kvorum-proxy.exe"))?;
+    let linux = match &args.linux_bin {
+        Some(program) => program.clone(),
+        None => build_statically("kvorum-proxy", &args.build.profile)?,
+    };
+    output(Command::new("strip").arg("-o").arg(staging.join("kvorum-proxy")).arg(linux))?;
+    build_for_framework(&staging)?;
+    let mingw = fs::read_to_string(MINGW_LICENCES).context(MINGW_LICENCES)?;
+    let notices = notices::of("kvorum-proxy", &["host-tuple", windows::TARGET])?;
+    fs::write(
+        staging.join("LICENSE.txt"),
+        format!("{notices}\n======== MinGW-w64 (Windows only)\n\n{mingw}"),
+    )?;
+
+    let folder = target_dir().join("packages");
+    let mut pack = tools::dotnet();
+    pack.args(["pack", "dotnet/Kvorum.Proxy", "--verbosity=quiet", "--disable-build-servers"]);
+    pack.arg(format!("-p:Version={VERSION}")).arg(format!("-p:Staging={}", staging.display()));
+    pack.arg("--artifacts-path").arg(staging.join("artifacts")).arg("--output").arg(&folder);
+    // The compiler's errors are on standard output.
+    let status = pack.stdout(std::io::stderr()).status().context("starting dotnet")?;
+    anyhow::ensure!(status.success(), "dotnet pack failed");
+    Ok(folder.join(format!("Kvorum.Proxy.{VERSION}.nupkg")))
+}
+
+/// Compiles the library for .NET Framework 4.6.2, whose reference assemblies the SDK would have to download.
+fn build_for_framework(staging: &Path) -> Result<()> {
+    let version = staging.join("Version.cs");
+    fs::write(&version, format!("[assembly: System.Reflection.AssemblyVersion(\"{VERSION}\")]\n"))?;
+    let mut compile = Command::new("mcs");
+    compile.args(["-sdk:4.6.2", "-target:library", "-define:NETFRAMEWORK", "-optimize", "-warnaserror"]);
+    compile.arg("-reference:System.Configuration").arg(version);
+    compile.arg(format!("-out:{}", staging.join("Kvorum.Proxy.dll").display()));
+    compile.arg(format!("-doc:{}", staging.join("Kvorum.Proxy.xml").display()));
+    // The compiler expands this pattern.
+    output(compile.arg(workspace().join("dotnet/Kvorum.Proxy/*.cs"))).map(drop)
+}
