@@ -248,6 +248,7 @@ impl ExactlyOnceArgs {
                     hold_ms: self.failover_hold_ms,
                     seed: self.seed.unwrap_or_else(Random::new_seed),
                     program: binary::kvorum().to_owned(),
+                    windows_proxy: None,
                 };
                 let verdict = until_signal(plan.run()).await?;
                 println!("{} {}", verdict.word(), verdict.evidence().join("\n"));

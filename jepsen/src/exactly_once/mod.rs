@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kvorum_testkit::random::Random;
 use kvorum_testkit::wait::TIMEOUT;
-use kvorum_testkit::{Cluster, Network, Shape, Via};
+use kvorum_testkit::{Cluster, Network, Proxy, ProxyProgram, Shape, Via};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -54,6 +54,8 @@ pub struct ExactlyOncePlan {
     pub seed: u64,
     /// The binary under test.
     pub program: PathBuf,
+    /// Runs this `kvorum-proxy.exe` under Wine as the proxy, with TLS towards the servers.
+    pub windows_proxy: Option<PathBuf>,
 }
 
 impl ExactlyOncePlan {
@@ -89,6 +91,15 @@ impl ExactlyOncePlan {
     }
 
     async fn start(&self) -> Result<(Cluster, Entrance)> {
+        if let Some(program) = &self.windows_proxy {
+            let cluster = Cluster::start_with_optional_tls(&self.program, self.shape()).await?;
+            let tls = cluster.upstream_tls_flag();
+            let hold = self.hold_ms.map(|ms| format!("--failover-hold-ms={ms}"));
+            let flags: Vec<&str> = hold.iter().chain([&tls]).map(String::as_str).collect();
+            let proxy =
+                Proxy::start_program(&cluster, &ProxyProgram::Windows(program.clone()), &flags).await?;
+            return Ok((cluster, Entrance::Proxy(proxy)));
+        }
         let cluster = Cluster::start_program(&self.program, self.shape()).await?;
         let entrance = Entrance::open(&cluster, self.via, self.hold_ms).await?;
         Ok((cluster, entrance))

@@ -10,3 +10,4 @@ pub(crate) mod endpoint;
 mod passwords;
 mod secure_defaults;
 mod tls;
+mod windows;

@@ -10,7 +10,7 @@ use kvorum_testkit::os::binary;
 use kvorum_testkit::random::Random;
 use kvorum_testkit::{Via, by_stage, repetitions};
 
-fn sharded(via: Via) -> ExactlyOncePlan {
+pub(crate) fn sharded(via: Via) -> ExactlyOncePlan {
     ExactlyOncePlan {
         via,
         is_standalone: false,
@@ -21,6 +21,7 @@ fn sharded(via: Via) -> ExactlyOncePlan {
         hold_ms: Some(30_000),
         seed: Random::for_run("exactly_once").1,
         program: binary::kvorum().to_owned(),
+        windows_proxy: None,
     }
 }
 
@@ -28,7 +29,7 @@ fn multiplexed(via: Via) -> ExactlyOncePlan {
     ExactlyOncePlan { faults: repetitions(4, 100), workloads: &[], has_multiplexer: true, ..sharded(via) }
 }
 
-fn standalone(via: Via) -> ExactlyOncePlan {
+pub(crate) fn standalone(via: Via) -> ExactlyOncePlan {
     ExactlyOncePlan { is_standalone: true, ..multiplexed(via) }
 }
 

@@ -4,7 +4,7 @@ mod catch_up;
 mod chaos;
 mod corrupt_log;
 mod crash_loop;
-mod exactly_once;
+pub(crate) mod exactly_once;
 mod jepsen;
 mod leader_kill;
 mod partition;

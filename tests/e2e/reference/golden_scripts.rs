@@ -19,7 +19,7 @@ use kvorum_testkit::redis::oracle::Redis;
 use kvorum_testkit::{Cluster, Proxy, Shape, Via};
 use tokio::task::JoinSet;
 
-const STANDALONE: [&str; 6] = [
+pub(crate) const STANDALONE: [&str; 6] = [
     "crates/keyspace/tests/scripts",
     "tests/scripts/connection",
     "tests/scripts/server",

@@ -4,7 +4,7 @@ mod connection_burst;
 mod defrag;
 mod differential;
 pub(crate) mod eviction;
-mod golden_scripts;
+pub(crate) mod golden_scripts;
 mod large_collections;
 mod large_values;
 mod value_types;

@@ -52,7 +52,7 @@ pub mod workload;
 
 pub use client::connection::{Connection, Value};
 pub use client::{Client, Outcome};
-pub use cluster::proxy::{Proxy, Via};
+pub use cluster::proxy::{Proxy, ProxyProgram, Via};
 pub use cluster::{Cluster, Disks, Network, Shape};
 pub use fault::{Fault, Nemesis};
 

@@ -6,7 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The top-level directories that are searched for pages, and with which a cited path starts.
-const SOURCE_DIRS: [&str; 8] = ["crates", "deploy", "docs", "examples", "fuzz", "jepsen", "tests", "tools"];
+const SOURCE_DIRS: [&str; 9] =
+    ["crates", "deploy", "docs", "dotnet", "examples", "fuzz", "jepsen", "tests", "tools"];
 
 const SEARCH_TERMS: [&str; 8] =
     ["TTL", "rollback", "resharding", "slot migration", "split brain", "mTLS", "OOM", "disaster recovery"];

@@ -13,6 +13,7 @@ use super::{Cluster, LOOPBACK, ProcessState, Wires, print_log_tail, remove_test_
 use crate::client::addresses::join;
 use crate::client::connection::Connection;
 use crate::fault::memory::MemoryGroup;
+use crate::os::wine;
 use crate::wait::{self, Fatal};
 
 /// Offsets from the first port of a cluster. Each proxy takes two ports.
@@ -37,6 +38,39 @@ impl Via {
     }
 }
 
+/// The binary that runs a proxy.
+#[derive(Clone, Debug, Default)]
+pub enum ProxyProgram {
+    /// That of the servers.
+    #[default]
+    OfServers,
+    /// This `kvorum-proxy.exe`, under Wine.
+    Windows(PathBuf),
+}
+
+impl ProxyProgram {
+    /// The command of a proxy that ends with this process.
+    fn command(&self, cluster: &Cluster, group: Option<&MemoryGroup>) -> Result<Command> {
+        match self {
+            ProxyProgram::OfServers => {
+                // Not `Cluster::kvorum`: a proxy must work without the cluster secret.
+                let program = &cluster.program;
+                let mut command = group.map_or_else(|| Command::new(program), |group| group.command(program));
+                command
+                    .args(["proxy", "--exit-with-parent", &std::process::id().to_string()])
+                    .stdin(Stdio::null());
+                Ok(command)
+            }
+            ProxyProgram::Windows(program) => {
+                let mut command = wine::command(program)?;
+                // The clients of a test are not processes of a Windows user.
+                command.args(["--child", "--protected-mode=no"]).stdin(Stdio::piped());
+                Ok(command)
+            }
+        }
+    }
+}
+
 /// A running `kvorum proxy`. Dropping this kills it.
 #[derive(Debug)]
 pub struct Proxy {
@@ -53,6 +87,14 @@ impl Proxy {
     /// # Errors
     /// When it exits or does not listen; with its log.
     pub async fn start(cluster: &Cluster, flags: &[&str]) -> Result<Proxy> {
+        Proxy::start_program(cluster, &ProxyProgram::OfServers, flags).await
+    }
+
+    /// Like [`Proxy::start`], with this binary.
+    ///
+    /// # Errors
+    /// Like [`Proxy::start`].
+    pub async fn start_program(cluster: &Cluster, program: &ProxyProgram, flags: &[&str]) -> Result<Proxy> {
         let mut seeds: Vec<String> = cluster.numbers().map(|number| cluster.addr(number, 0)).collect();
         // `--upstream-addresses` does not apply to seeds, so the proxy could bypass a partition through them.
         if let Wires::Proxied(relays) = &cluster.wires {
@@ -60,7 +102,7 @@ impl Proxy {
                 *seed = relays.relay_of(seed).context("the seed has no relay")?.to_string();
             }
         }
-        Proxy::start_with_seeds(cluster, &seeds, flags).await
+        Proxy::launch(cluster, program, &seeds, flags).await
     }
 
     /// Like [`Proxy::start`], with these seed addresses.
@@ -68,6 +110,15 @@ impl Proxy {
     /// # Errors
     /// Like [`Proxy::start`].
     pub async fn start_with_seeds(cluster: &Cluster, seeds: &[String], flags: &[&str]) -> Result<Proxy> {
+        Proxy::launch(cluster, &ProxyProgram::OfServers, seeds, flags).await
+    }
+
+    async fn launch(
+        cluster: &Cluster,
+        program: &ProxyProgram,
+        seeds: &[String],
+        flags: &[&str],
+    ) -> Result<Proxy> {
         let index = cluster.proxies_started.fetch_add(1, Ordering::Relaxed);
         let offset = PORTS.start + 2 * index;
         ensure!(PORTS.contains(&offset), "the cluster has no ports left for another proxy");
@@ -76,18 +127,15 @@ impl Proxy {
         let output = File::create(&log).with_context(|| format!("{}", log.display()))?;
         let name = format!("kvorum-proxy-{}-{port}", std::process::id());
         let group = cluster.shape.memory.map(|bytes| MemoryGroup::make(&name, bytes / 2)).transpose()?;
-        // Not `Cluster::kvorum`: a proxy must work without the cluster secret.
-        let mut command = group
-            .as_ref()
-            .map_or_else(|| Command::new(&cluster.program), |group| group.command(&cluster.program));
-        command.args(["proxy", "--seeds", &seeds.join(",")]);
+        let mut command = program.command(cluster, group.as_ref())?;
+        command.args(["--seeds", &seeds.join(",")]);
         command.args(["--port", &port.to_string(), "--http-port", &(port + 1).to_string()]);
-        command.args(["--exit-with-parent", &std::process::id().to_string()]).args(flags);
+        command.args(flags);
         if let Wires::Proxied(relays) = &cluster.wires {
             command.args(["--upstream-addresses", &relays.upstream_addresses()]);
         }
         remove_test_variables(&mut command);
-        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        command.stdout(output.try_clone()?).stderr(output);
         let mut proxy =
             Proxy { process: command.spawn().context("starting the proxy")?, port, log, _group: group };
         wait::until("the proxy listens", async || {
@@ -155,13 +203,15 @@ impl Proxy {
         Ok(rustix::process::kill_process(Pid::from_child(&self.process), Signal::CONT)?)
     }
 
-    /// Sends SIGTERM, and waits until the process exits.
+    /// Sends SIGTERM, or closes the input of a Windows proxy, and waits until the process exits.
     ///
     /// # Errors
     /// When it has already exited, or still runs after [`wait::TIMEOUT`].
     pub async fn stop(&mut self) -> Result<ExitStatus> {
         ensure!(self.exit_status().is_none(), "the proxy has already exited:\n{}", self.log());
-        rustix::process::kill_process(Pid::from_child(&self.process), Signal::TERM)?;
+        if self.process.stdin.take().is_none() {
+            rustix::process::kill_process(Pid::from_child(&self.process), Signal::TERM)?;
+        }
         wait::until("the proxy exits", async || self.exit_status()).await
     }
 }

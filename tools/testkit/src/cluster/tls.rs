@@ -1,14 +1,14 @@
 //! Certificates and a secret for the servers of a [`Cluster`], in the folder `tls` of its directory.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use kvorum_tls::{Authority, Dialer, Secrets};
 use tokio::net::TcpStream;
 
-use super::Cluster;
+use super::{Cluster, Shape};
 use crate::client::connection::Connection;
 
 /// The lines of a server's configuration that name the files.
@@ -19,6 +19,24 @@ pub const SETTINGS: [&str; 3] = [
 ];
 
 impl Cluster {
+    /// Like [`Cluster::start_program`], with servers that accept clients with and without TLS.
+    ///
+    /// # Errors
+    /// Like [`Cluster::start_program`].
+    pub async fn start_with_optional_tls(program: &Path, mut shape: Shape) -> Result<Cluster> {
+        shape.settings.extend(SETTINGS.map(str::to_owned));
+        shape.settings.push("tls = \"optional\"".to_owned());
+        let mut cluster = Cluster::prepare(program, shape)?;
+        cluster.make_tls_files()?;
+        cluster.bring_up().await?;
+        Ok(cluster)
+    }
+
+    /// The flag with which a proxy connects to these servers with TLS.
+    pub fn upstream_tls_flag(&self) -> String {
+        format!("--upstream-cacert={}", self.tls_file("ca.crt").display())
+    }
+
     /// A file of the folder.
     pub fn tls_file(&self, name: &str) -> PathBuf {
         self.dir().join("tls").join(name)

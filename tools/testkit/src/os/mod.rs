@@ -3,3 +3,4 @@
 pub mod binary;
 pub mod ports;
 pub mod process;
+pub mod wine;

@@ -19,11 +19,10 @@ const DATA: &str = "crates/keyspace/ crates/script/ crates/json/ crates/probabil
 const REPLICATION: &str = "crates/raft/ crates/node/ crates/replica/ crates/memory/ crates/cluster/ \
     crates/proto/ crates/platform/";
 const CLIENTS: &str = "crates/connection/ crates/frontend/ crates/proxy/ crates/replica/ crates/endpoint/ \
-    crates/resp/ crates/tls/";
-const SERVER: &str =
-    "crates/server/ crates/config/ crates/platform/ crates/node/src/admin/ crates/node/src/node/";
+    crates/daemon/ crates/resp/ crates/tls/";
+const SERVER: &str = "crates/server/ crates/daemon/ crates/config/ crates/platform/ crates/node/src/admin/ crates/node/src/node/";
 const MONITORING: &str = "crates/monitoring/ crates/node/src/health/ crates/connection/src/stats/ \
-    crates/frontend/src/serve/status/ \
+    crates/daemon/ crates/connection/src/port/status.rs crates/frontend/src/serve/status.rs \
     crates/node/src/memory/ crates/node/src/local/capacity.rs crates/node/src/membership/divergence/ \
     crates/node/src/membership/log_watcher.rs";
 const BACKUP: &str = "crates/backup/ crates/node/src/admin/ crates/node/src/node/ crates/node/src/shard/copy.rs \
@@ -310,6 +309,7 @@ pub(super) const SUITES: &[Suite] = &[
         &[],
         &[SERVER, CLIENTS, REPLICATION, "jepsen/"],
     ),
+    suite("develop::dotnet", Concurrent, Gate, 40, &[Tool::Dotnet], &[CLIENTS, SERVER, "dotnet/"]),
     suite("develop::client_libraries", Concurrent, Gate, 20, &[Redis, Python], &[CLIENTS, DATA, PYTHON]),
     suite("operate::membership", Concurrent, Gate, 40, &[], &[REPLICATION, SERVER]),
     suite("develop::handover", Concurrent, Full, 30, &[Python], &[CLIENTS, REPLICATION, PYTHON]),
@@ -492,6 +492,20 @@ pub(super) const SUITES: &[Suite] = &[
         &[Root],
         &[MEMORY, "jepsen/ tests/e2e/reference/eviction.rs"],
     ),
+    suite(
+        "deploy::windows",
+        Exclusive,
+        Full,
+        1000,
+        &[Tool::Mingw, Tool::RustSource, Tool::Wine, Tool::Dotnet, Tool::WindowsDotnet, Tool::Mono, Redis8],
+        &[
+            DATA,
+            CLIENTS,
+            "crates/allocator/ crates/cluster/ crates/config/ crates/memory/ crates/platform/ dotnet/ jepsen/",
+            "tools/xtask/src/package/ tests/scripts/ tests/e2e/develop/dotnet.rs tests/e2e/faults/exactly_once.rs",
+            "tests/e2e/reference/golden_scripts.rs",
+        ],
+    ),
     suite("faults::catch_up", Exclusive, Gate, 50, &[], &[REPLICATION]),
     suite(
         "reference::large_collections",
@@ -511,6 +525,7 @@ pub(super) const SHIPPED_SUITES: [&str; 2] = ["basic_commands", "readme_tour"];
 /// Tests that need more than the rest of their suite, by the beginning of their names.
 pub(super) const DEMANDING_TESTS: &[(&str, &[Tool])] = &[
     ("console_browser::the_page_names_each_fault", &[Root]),
+    ("endpoint::proxy::child::another_user", &[Root]),
     ("eviction::three_times_the_limit", &[Root]),
     ("console_keys::a_remote_client", &[Root, Firewall]),
     ("defrag::value_sizes_shift", &[Root]),

@@ -1,6 +1,7 @@
 //! `kvorum proxy`: what it adds to the endpoint. Failovers of data commands are tested in `failover`.
 
 mod access;
+mod child;
 mod delivery;
 mod diagnostics;
 mod leak;
