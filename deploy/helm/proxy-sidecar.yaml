@@ -24,8 +24,6 @@ spec:
             - --seeds=kvorum-servers
             # Only the HTTP port listens on the pod's address, for probes and metrics.
             - --http-bind=0.0.0.0
-            # For .NET, whose requests share one pipeline and would wait for each other: docs/develop/dotnet.md.
-            # Remove it if the application pipelines a write and its announcement under another key.
           ports:
             - {name: proxy-http, containerPort: 6478}
           startupProbe:
