@@ -16,6 +16,7 @@ const MINGW_LICENCES: &str = "/usr/share/doc/mingw-w64-common/copyright";
 
 /// Arguments of `cargo xtask nuget`.
 #[derive(Debug, clap::Args)]
+#[group(skip)]
 pub struct Args {
     #[command(flatten)]
     build: windows::Args,
