@@ -3,6 +3,7 @@ using System.Collections.Generic;
 using System.ComponentModel;
 using System.Diagnostics;
 using System.IO;
+using System.Linq;
 using System.Net.Sockets;
 using System.Text;
 using System.Threading;
@@ -91,8 +92,14 @@ namespace Kvorum
             {
                 start.EnvironmentVariables[setting.Key] = setting.Value;
             }
-            start.EnvironmentVariables.Remove(Settings.Password);
-            start.EnvironmentVariables.Remove(Settings.Options);
+            // App Service repeats each setting under a name with a prefix.
+            foreach (string name in start.EnvironmentVariables.Keys.Cast<string>().ToArray())
+            {
+                if (name.IndexOf("KVORUM_CLIENT_", StringComparison.OrdinalIgnoreCase) >= 0)
+                {
+                    start.EnvironmentVariables.Remove(name);
+                }
+            }
             try
             {
                 using (Executable executable = new Executable(settings.Executable))

@@ -11,8 +11,8 @@ namespace Kvorum
     /// </summary>
     internal sealed class Settings
     {
-        internal const string Password = "KVORUM_CLIENT_PASSWORD";
-        internal const string Options = "KVORUM_CLIENT_OPTIONS";
+        private const string Password = "KVORUM_CLIENT_PASSWORD";
+        private const string Options = "KVORUM_CLIENT_OPTIONS";
 
         // The timeout must exceed the time for which the proxy holds a request during a failover.
         private const string DefaultOptions = ",abortConnect=false,syncTimeout=10000";

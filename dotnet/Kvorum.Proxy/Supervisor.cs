@@ -17,6 +17,8 @@ namespace Kvorum
         private const int LongestDelayMs = 5000;
         // A child that has run this long is restarted without a delay.
         private const int StableMs = 10000;
+        // Clients that have waited this long for a child are closed. Before that, closing them would only delay them.
+        private const int LongestWaitMs = 2000;
 
         private readonly Settings settings;
         private readonly Socket listener;
@@ -87,12 +89,14 @@ namespace Kvorum
         private void Run()
         {
             int delayMs = 0;
+            Stopwatch absence = new Stopwatch();
             while (true)
             {
                 Stopwatch age = Stopwatch.StartNew();
                 if (child != null)
                 {
                     int exitCode = child.WaitForExit();
+                    absence.Restart();
                     lock (gate)
                     {
                         child.Dispose();
@@ -110,7 +114,7 @@ namespace Kvorum
                 }
                 KvorumProxy.Report($"Kvorum's proxy restarts in {delayMs} ms");
                 Thread.Sleep(delayMs);
-                Restart(delayMs > 0);
+                Restart(absence.ElapsedMilliseconds >= LongestWaitMs);
                 delayMs = Math.Min(Math.Max(2 * delayMs, FirstDelayMs), LongestDelayMs);
             }
         }

@@ -36,16 +36,23 @@ namespace Kvorum.Tests
         private static void StartProxy()
         {
             AppDomain domain = AppDomain.CurrentDomain;
-            KvorumProxy.Log = line =>
-            {
-                Match started = Regex.Match(line, @"proxy started .*pid=(\d+)");
-                if (started.Success)
-                {
-                    domain.SetData("pid", started.Groups[1].Value);
-                }
-            };
+            Trace.Listeners.Add(new PidListener());
             domain.SetData("connection", KvorumProxy.ConnectionString());
             Check.Eventually(() => domain.GetData("pid") != null, "the log names the child");
+        }
+
+        private sealed class PidListener : TraceListener
+        {
+            public override void Write(string message) => WriteLine(message);
+
+            public override void WriteLine(string message)
+            {
+                Match started = Regex.Match(message, @"proxy started .*pid=(\d+)");
+                if (started.Success)
+                {
+                    AppDomain.CurrentDomain.SetData("pid", started.Groups[1].Value);
+                }
+            }
         }
     }
 }

@@ -39,9 +39,24 @@ namespace Kvorum.Tests
                 for (int index = 0; index < 3; index++)
                 {
                     application.Child(index).Kill();
-                    application.Child(index + 1);
+                    // This client waits for the next child, which later ones start after a delay.
+                    application.Await("restarts in (.*)", index);
                     Check.Contains(application.Ask("PING"), "-CLUSTERDOWN");
                 }
+            }
+        }
+
+        public static void ASignalToTheProcessGroupLeavesTheChildToItsParent()
+        {
+            using (Application application = Start())
+            {
+                Process child = application.Child();
+                if (Environment.OSVersion.Platform == PlatformID.Unix)
+                {
+                    Process.Start("sh", $"-c \"kill -INT {child.Id}; kill -TERM {child.Id}\"").WaitForExit();
+                }
+                Check.Contains(application.Ask("PING"), "-CLUSTERDOWN");
+                Check.That(!application.Output.Contains("stopping"), application.Output);
             }
         }
 
@@ -80,7 +95,8 @@ namespace Kvorum.Tests
         {
             using (Application application = Start(
                 "KVORUM_PROXY_SEEDS=not a seed", "SEEDS_IN_CODE=" + Seed, "KVORUM_PROXY_PORT=tcp://10.0.0.1:6379",
-                "KVORUM_CLIENT_PASSWORD=s3 cret=", "KVORUM_CLIENT_OPTIONS=defaultDatabase=1,name=shop,"))
+                "KVORUM_CLIENT_PASSWORD=s3 cret=", "APPSETTING_KVORUM_CLIENT_PASSWORD=s3 cret=",
+                "KVORUM_CLIENT_OPTIONS=defaultDatabase=1,name=shop,"))
             {
                 string options = "abortConnect=false,syncTimeout=10000,defaultDatabase=1,name=shop,password=s3 cret=";
                 Check.That(application.ConnectionString == $"127.0.0.1:{application.Port},{options}", application.ConnectionString);

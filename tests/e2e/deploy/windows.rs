@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kvorum_jepsen::{ExactlyOncePlan, Verdict};
@@ -23,6 +24,9 @@ use crate::suite::reference::golden_scripts::STANDALONE;
 
 /// Every fourth one is a transfer of the lead, so 21 are kills, pauses and partitions.
 const FAULTS: u32 = 28;
+
+/// Wine's cost of a request grows with the open connections, so the 300 clients of the workloads send less often.
+const PAUSE: Duration = Duration::from_millis(150);
 
 /// The NuGet package. The Windows executable lies beside it.
 static PACKAGE: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -47,7 +51,8 @@ async fn golden_scripts_hold() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_workloads_notice_no_kill_pause_or_partition() {
     for plan in [exactly_once::sharded(Via::Proxy), exactly_once::standalone(Via::Proxy)] {
-        let plan = ExactlyOncePlan { faults: FAULTS, windows_proxy: Some(executable()), ..plan };
+        let plan =
+            ExactlyOncePlan { faults: FAULTS, pause: PAUSE, windows_proxy: Some(executable()), ..plan };
         assert_eq!(plan.run().await, Verdict::Held);
     }
 }
@@ -75,14 +80,14 @@ async fn it_has_tls_users_probes_and_the_rule_for_pauses() -> Result<()> {
     let is_ready = async || http::get(&proxy.http_addr(), "/readyz").await.is_ok_and(|it| it.status == 200);
     wait::until("the proxy is ready", is_ready).await?;
     let metrics = http::get(&proxy.http_addr(), "/metrics").await?.body;
-    for name in ["kvorum_proxy_connected", "process_resident_memory_bytes", "process_open_fds"] {
+    for name in ["kvorum_proxy_connected", "process_resident_memory_bytes", "process_cpu_seconds_total"] {
         let value = metrics.lines().find_map(|line| line.strip_prefix(name)).context(name)?;
         ensure!(value.trim().parse::<f64>()? > 0.0, "{name}{value}");
     }
 
     proxy.freeze()?;
     client.send(&["SET", "app:k", "late"]).await?;
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
     proxy.thaw()?;
     ensure!(client.receive_within(TIMEOUT).await.is_err(), "the request from before the pause was answered");
     cluster.connect(1, 0).await?.expect("GET app:k => old").await?;
@@ -119,6 +124,11 @@ async fn the_package_works_on_linux_and_under_wine() -> Result<()> {
     let mut on_windows = wine::command(&tools::windows_dotnet())?;
     on_windows.arg(&tests);
     run_tests(on_windows).await?;
+    fs::copy(
+        installed.join("lib/netstandard2.0/Kvorum.Proxy.dll"),
+        tests.with_file_name("Kvorum.Proxy.dll"),
+    )?;
+    dotnet::run(tools::dotnet().arg(&tests).arg("WithoutCluster"))?;
     run_on_mono(&installed.join("lib/net462/Kvorum.Proxy.dll"))
 }
 

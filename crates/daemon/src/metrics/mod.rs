@@ -81,10 +81,9 @@ fn process(out: &mut Exposition) {
         &[],
         kvorum_platform::cpu::process_usage().total().as_secs_f64(),
     );
-    let gauges: [(&'static str, &'static str, f64); 4] = [
+    let gauges: [(&'static str, &'static str, f64); 3] = [
         ("process_resident_memory_bytes", "Resident memory of the process.", memory.resident_bytes as f64),
         ("process_virtual_memory_bytes", "Virtual memory of the process.", memory.virtual_bytes as f64),
-        ("process_open_fds", "Open file descriptors.", kvorum_platform::process::open_files() as f64),
         (
             "process_start_time_seconds",
             "Unix time at which the process started.",
@@ -92,9 +91,14 @@ fn process(out: &mut Exposition) {
         ),
     ];
     gauges.into_iter().for_each(|(name, help, value)| out.gauge(name, help, &[], value));
-    let threads = kvorum_platform::process::threads();
-    if threads > 0 {
-        out.gauge("process_threads", "Threads.", &[], threads as f64);
+    for (name, help, count) in [
+        ("process_open_fds", "Open file descriptors.", kvorum_platform::process::open_files()),
+        ("process_threads", "Threads.", kvorum_platform::process::threads()),
+    ] {
+        // Zero means that the system does not tell.
+        if count > 0 {
+            out.gauge(name, help, &[], count as f64);
+        }
     }
     if let Some(most) = kvorum_platform::process::open_file_limit() {
         out.gauge("process_max_fds", "Limit on open file descriptors.", &[], most as f64);

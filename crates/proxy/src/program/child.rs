@@ -75,10 +75,12 @@ impl Parent {
         Ok(Parent { is_gone })
     }
 
-    /// Waits until the proxy has to stop. Ctrl-C does not count: it reaches the application too, which still needs the
-    /// proxy to finish its requests.
-    pub(super) async fn dismisses(self, signals: &mut StopSignals) {
-        let terminated = async { while signals.received().await == StopSignal::Interrupt {} };
+    /// Waits until the proxy has to stop. A signal to the process group reaches the application too, which still needs
+    /// the proxy to finish its requests. So Ctrl-C does not count, and no signal does if the parent would only start
+    /// another proxy.
+    pub(super) async fn dismisses(self, signals: &mut StopSignals, is_supervised: bool) {
+        let terminated =
+            async { while signals.received().await == StopSignal::Interrupt || is_supervised {} };
         tokio::select! {
             _ = self.is_gone => {}
             () = terminated => {}

@@ -78,7 +78,7 @@ pub fn run(args: &Args, version: &str) -> Result<(), StartError> {
     }
     let runtime = runtime(config.clients.threads.into())
         .map_err(|error| StartError::System("starting the async runtime", error))?;
-    let outcome = runtime.block_on(serve(config, listener, version));
+    let outcome = runtime.block_on(serve(args, config, listener, version));
     // Do not wait for a host name look-up that hangs.
     runtime.shutdown_background();
     outcome
@@ -95,12 +95,16 @@ fn runtime(threads: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread().worker_threads(threads).enable_all().build()
 }
 
-async fn serve(config: ProxyConfig, listener: Option<TcpListener>, version: &str) -> Result<(), StartError> {
+async fn serve(
+    args: &Args,
+    config: ProxyConfig,
+    listener: Option<TcpListener>,
+    version: &str,
+) -> Result<(), StartError> {
     // Certificates reload by themselves, but renewal hooks often send SIGHUP.
     let mut signals = ignore_hangup()
         .and_then(|()| StopSignals::new())
         .map_err(|error| StartError::System("installing signal handlers", error))?;
-    let is_child = config.is_child;
     let clients = config.clients.clone();
     let proxy = Proxy::start(config, listener)?;
     let open_http = |address| {
@@ -109,8 +113,8 @@ async fn serve(config: ProxyConfig, listener: Option<TcpListener>, version: &str
     };
     let _http = clients.http().map(open_http).transpose()?;
     info!(version, pid = std::process::id(), "proxy started");
-    if is_child {
-        Parent::greet(&clients)?.dismisses(&mut signals).await;
+    if args.child {
+        Parent::greet(&clients)?.dismisses(&mut signals, args.shared_listener).await;
     } else {
         signals.received().await;
     }

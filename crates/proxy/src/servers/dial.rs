@@ -1,6 +1,9 @@
 //! Opens connections to servers. Host names are resolved and TLS files are checked for every connection.
 
+use super::STAGGER;
 use crate::error::UpstreamError;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use kvorum_cluster::Address;
 use kvorum_config::UpstreamTls;
 use kvorum_connection::client::counts::ClientReport;
@@ -73,7 +76,7 @@ async fn dial(address: &Address, tls: Option<&ReloadingDialer>) -> io::Result<St
     let mut resolved: Vec<SocketAddr> = lookup_host((address.host(), address.port())).await?.collect();
     // A name may stand for several servers, and the first one may hang.
     resolved.shuffle(&mut rand::rng());
-    let tcp = TcpStream::connect(&resolved[..]).await?;
+    let tcp = connect_first(&resolved).await?;
     tcp.set_nodelay(true)?;
     // Otherwise the kernel would keep retransmitting the requests of a connection that the proxy has abandoned.
     tcp.set_zero_linger()?;
@@ -82,6 +85,23 @@ async fn dial(address: &Address, tls: Option<&ReloadingDialer>) -> io::Result<St
     match tls {
         Some(tls) => tls.current().connect(tcp, address.host()).await,
         None => Ok(Stream::plain(tcp)),
+    }
+}
+
+/// Connects to the first address that answers. It does not wait for a silent one, because Windows takes about two
+/// seconds even to report a refusal, such as that of a host's IPv6 address.
+async fn connect_first(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let mut addresses = addresses.iter();
+    let mut attempts = FuturesUnordered::new();
+    let mut last_error = io::Error::other("the name has no address");
+    loop {
+        attempts.extend(addresses.next().map(TcpStream::connect));
+        match timeout(STAGGER, attempts.next()).await {
+            Ok(Some(Ok(tcp))) => return Ok(tcp),
+            Ok(Some(Err(error))) => last_error = error,
+            Ok(None) => return Err(last_error),
+            Err(_) => {}
+        }
     }
 }
 
@@ -191,5 +211,20 @@ mod tests {
         let (mut accepted, _) = listener.accept().await.unwrap();
         drop(stream);
         assert_eq!(accepted.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    }
+
+    #[tokio::test]
+    async fn a_silent_or_closed_address_does_not_hide_the_next_one() {
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        let [full, open] = [0, 8].map(|backlog| kvorum_platform::net::listen(any_port, backlog).unwrap());
+        let [silent, wanted] = [&full, &open].map(|listener| listener.local_addr().unwrap());
+        // A listener whose queue is full ignores further attempts.
+        let mut queued = Vec::new();
+        while let Ok(Ok(tcp)) = timeout(STAGGER, TcpStream::connect(silent)).await {
+            queued.push(tcp);
+        }
+        let connected = timeout(Duration::from_secs(60), connect_first(&[any_port, silent, wanted])).await;
+        assert_eq!(connected.unwrap().unwrap().peer_addr().unwrap(), wanted);
+        assert!(connect_first(&[any_port]).await.is_err());
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::{VERSION, build_statically, notices, windows};
 use crate::cargo::{output, target_dir, workspace};
@@ -39,7 +39,12 @@ pub fn build(args: &Args) -> Result<PathBuf> {
         None => build_statically("kvorum-proxy", &args.build.profile)?,
     };
     output(Command::new("strip").arg("-o").arg(staging.join("kvorum-proxy")).arg(linux))?;
-    build_for_framework(&staging)?;
+    build_with_mono(
+        &staging.join("net462"),
+        &["-define:NETFRAMEWORK;TRACE", "-reference:System.Configuration"],
+    )?;
+    // Earlier versions of .NET, and class libraries, reach the same types through their `mscorlib`.
+    build_with_mono(&staging.join("netstandard2.0"), &[])?;
     let mingw = fs::read_to_string(MINGW_LICENCES).context(MINGW_LICENCES)?;
     let notices = notices::of("kvorum-proxy", &["host-tuple", windows::TARGET])?;
     fs::write(
@@ -54,19 +59,20 @@ pub fn build(args: &Args) -> Result<PathBuf> {
     pack.arg("--artifacts-path").arg(staging.join("artifacts")).arg("--output").arg(&folder);
     // The compiler's errors are on standard output.
     let status = pack.stdout(std::io::stderr()).status().context("starting dotnet")?;
-    anyhow::ensure!(status.success(), "dotnet pack failed");
+    ensure!(status.success(), "dotnet pack failed");
     Ok(folder.join(format!("Kvorum.Proxy.{VERSION}.nupkg")))
 }
 
-/// Compiles the library for .NET Framework 4.6.2, whose reference assemblies the SDK would have to download.
-fn build_for_framework(staging: &Path) -> Result<()> {
-    let version = staging.join("Version.cs");
+/// Compiles the library against .NET Framework 4.6.2, whose reference assemblies the SDK would have to download.
+fn build_with_mono(folder: &Path, flags: &[&str]) -> Result<()> {
+    fs::create_dir_all(folder)?;
+    let version = folder.with_file_name("Version.cs");
     fs::write(&version, format!("[assembly: System.Reflection.AssemblyVersion(\"{VERSION}\")]\n"))?;
     let mut compile = Command::new("mcs");
-    compile.args(["-sdk:4.6.2", "-target:library", "-define:NETFRAMEWORK", "-optimize", "-warnaserror"]);
-    compile.arg("-reference:System.Configuration").arg(version);
-    compile.arg(format!("-out:{}", staging.join("Kvorum.Proxy.dll").display()));
-    compile.arg(format!("-doc:{}", staging.join("Kvorum.Proxy.xml").display()));
+    compile.args(["-sdk:4.6.2", "-target:library", "-optimize", "-warnaserror"]);
+    compile.args(flags).arg(version);
+    compile.arg(format!("-out:{}", folder.join("Kvorum.Proxy.dll").display()));
+    compile.arg(format!("-doc:{}", folder.join("Kvorum.Proxy.xml").display()));
     // The compiler expands this pattern.
     output(compile.arg(workspace().join("dotnet/Kvorum.Proxy/*.cs"))).map(drop)
 }

@@ -105,7 +105,7 @@ fn build_with_rust_source(dir: &Path, profile: &str) -> Result<Command> {
         let flags = ["--cap-lints=allow", &format!("-Zcrate-attr=feature({feature})")];
         build.arg(format!("--config=profile.{profile}.package.{package:?}.rustflags={flags:?}"));
     }
-    // The patch changes the lock file, so cargo gets a copy.
+    // The patch changes the lock file, so cargo gets a copy. It warns that the standard library does not use the patch.
     let lock_file = dir.join("Cargo.lock");
     fs::create_dir_all(dir)?;
     fs::copy(workspace().join("Cargo.lock"), &lock_file)?;

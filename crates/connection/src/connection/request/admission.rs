@@ -9,8 +9,8 @@ use kvorum_keyspace::Error;
 use kvorum_platform::net::is_own_user;
 
 /// The refusal of a proxy with `--child`.
-const OTHER_USER: &str = "DENIED The cluster has no password, so this proxy admits only processes of the system user \
-    who started it. Set requirepass on the servers, or start the proxy with --protected-mode no.";
+const OTHER_USER: &str = "DENIED The cluster has no password, so this proxy admits only processes that it can identify \
+    as those of its own system user. Set requirepass on the servers, or start the proxy with --protected-mode no.";
 
 impl<R: Backend, S: Socket> Connection<R, S> {
     /// Whether [`complete_admission`](Self::complete_admission) is due. Data ports do not wait for the users, and
