@@ -44,8 +44,7 @@ jobs:
           dotnet-version: 10.0.x
       - run: sudo apt-get update && sudo apt-get install -y gcc-mingw-w64-x86-64-win32 mono-devel
       - run: rustup toolchain install && rustup target add x86_64-pc-windows-gnu
-      - run: cargo clippy --package kvorum-proxy --target x86_64-pc-windows-gnu --locked -- -D warnings
-      - run: cargo xtask nuget --installed-target --profile release
+      - run: cargo xtask nuget --installed-target --lint --profile release
       - uses: actions/upload-artifact@v4
         with:
           name: nuget

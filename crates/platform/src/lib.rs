@@ -9,9 +9,9 @@
 //! No other crate of the product names an operating system or uses libc; `tests/boundary.rs` checks that.
 //!
 //! A new call that is the same on all systems goes into the public module of its topic. One that differs
-//! goes into `os/linux/` and `os/macos.rs`, and `os/windows/` if the proxy needs it, under one name. One with a portable fallback goes into the trait
-//! `Features`, with a test of both implementations in `os/tests.rs`. A server that uses the fallbacks ignores
-//! its cgroup memory limit.
+//! goes into `os/linux/` and `os/macos.rs`, and `os/windows/` if the proxy needs it, under one name. One with
+//! a portable fallback goes into the trait `Features`, with a test of both implementations in `os/tests.rs`.
+//! A server that uses the fallbacks ignores its cgroup memory limit.
 
 #[cfg(unix)]
 pub mod clock;

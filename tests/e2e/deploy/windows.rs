@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(150);
 
 /// The NuGet package. The Windows executable lies beside it.
 static PACKAGE: LazyLock<PathBuf> = LazyLock::new(|| {
-    let mut build = cargo::command(&["xtask", "nuget", "--profile=release", "--linux-bin"]);
+    let mut build = cargo::command(&["xtask", "nuget", "--lint", "--profile=release", "--linux-bin"]);
     succeed(build.arg(dotnet::linux_proxy())).expect("the package must build").trim_end().into()
 });
 
@@ -68,7 +68,6 @@ async fn it_has_tls_users_probes_and_the_rule_for_pauses() -> Result<()> {
         &format!("--tls-key-file={}", cluster.tls_file("server.key").display()),
         "--tls=optional",
         "--threads=2",
-        "--stall-limit-ms=2000",
     ];
     let mut proxy = Proxy::start_program(&cluster, &program, &flags).await?;
     let mut client = cluster.connect_tls(&proxy.addr(), None).await?;
@@ -87,7 +86,8 @@ async fn it_has_tls_users_probes_and_the_rule_for_pauses() -> Result<()> {
 
     proxy.freeze()?;
     client.send(&["SET", "app:k", "late"]).await?;
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    // Longer than the default of `stall-limit-ms`.
+    tokio::time::sleep(Duration::from_secs(5)).await;
     proxy.thaw()?;
     ensure!(client.receive_within(TIMEOUT).await.is_err(), "the request from before the pause was answered");
     cluster.connect(1, 0).await?.expect("GET app:k => old").await?;

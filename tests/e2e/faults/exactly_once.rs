@@ -8,7 +8,7 @@ use std::time::Duration;
 use kvorum_jepsen::{ExactlyOncePlan, Verdict, workload};
 use kvorum_testkit::os::binary;
 use kvorum_testkit::random::Random;
-use kvorum_testkit::{Via, by_stage, repetitions};
+use kvorum_testkit::{Via, repetitions};
 
 pub(crate) fn sharded(via: Via) -> ExactlyOncePlan {
     ExactlyOncePlan {
@@ -50,8 +50,7 @@ async fn the_proxy_hides_failovers_of_a_sharded_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_proxy_hides_failovers_of_a_standalone_cluster() {
-    let plan = standalone(Via::Proxy);
-    let plan = ExactlyOncePlan { faults: by_stage(plan.faults, 100), ..plan };
+    let plan = ExactlyOncePlan { faults: 100, ..standalone(Via::Proxy) };
     assert_eq!(plan.run().await, Verdict::Held);
 }
 

@@ -57,6 +57,9 @@ pub struct Args {
     /// Use the project's compiler, after `rustup target add x86_64-pc-windows-gnu`, instead of conda-forge's
     #[arg(long)]
     installed_target: bool,
+    /// First run clippy on the code that only Windows has
+    #[arg(long)]
+    lint: bool,
 }
 
 /// Builds the executable into `target/packages`, and returns its path.
@@ -66,20 +69,12 @@ pub struct Args {
 pub fn build(args: &Args) -> Result<PathBuf> {
     prepare::require(if args.installed_target { &[Tool::Mingw] } else { &[Tool::Mingw, Tool::RustSource] })?;
     let dir = target_dir().join("windows");
-    let mut build = if args.installed_target {
-        cargo::command(&["build", "--locked"])
-    } else {
-        build_with_rust_source(&dir, &args.profile)?
-    };
-    build.args([
-        "--package=kvorum-proxy",
-        "--bin=kvorum-proxy",
-        "--target",
-        TARGET,
-        "--profile",
-        &args.profile,
-    ]);
-    build.arg("--message-format=json-render-diagnostics").arg("--target-dir").arg(&dir);
+    if args.lint {
+        let mut clippy = cargo_for_windows("clippy", args, &dir)?;
+        output(clippy.args(["--package=kvorum-platform", "--", "--deny=warnings"]))?;
+    }
+    let mut build = cargo_for_windows("build", args, &dir)?;
+    build.args(["--package=kvorum-proxy", "--bin=kvorum-proxy", "--message-format=json-render-diagnostics"]);
     let built = cargo::executables(cargo::with_huge_pages(build))?.remove("kvorum-proxy");
     let built = built.context("cargo has built no kvorum-proxy")?;
 
@@ -95,12 +90,25 @@ pub fn build(args: &Args) -> Result<PathBuf> {
     Ok(program)
 }
 
-/// `cargo build` of conda-forge's toolchain.
-fn build_with_rust_source(dir: &Path, profile: &str) -> Result<Command> {
+fn cargo_for_windows(task: &str, args: &Args, dir: &Path) -> Result<Command> {
+    let mut command = if args.installed_target {
+        cargo::command(&[task, "--locked"])
+    } else {
+        cargo_with_rust_source(task, dir, &args.profile)?
+    };
+    command.args(["--target", TARGET, "--profile", &args.profile]).arg("--target-dir").arg(dir);
+    Ok(command)
+}
+
+/// A task of conda-forge's cargo.
+fn cargo_with_rust_source(task: &str, dir: &Path, profile: &str) -> Result<Command> {
     let toolchain = tools::rust_source_environment().join("bin");
     let mut build = cargo::in_workspace(toolchain.join("cargo").as_os_str());
     build.env("RUSTC", toolchain.join("rustc")).env("RUSTC_BOOTSTRAP", "1");
-    build.args(["build", "--ignore-rust-version", "-Zbuild-std", "-Zprofile-rustflags", "-Zlockfile-path"]);
+    // Cargo finds clippy there.
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    build.env("PATH", std::env::join_paths([toolchain].into_iter().chain(std::env::split_paths(&path)))?);
+    build.args([task, "--ignore-rust-version", "-Zbuild-std", "-Zprofile-rustflags", "-Zlockfile-path"]);
     for (package, feature) in NEWER_FEATURES {
         let flags = ["--cap-lints=allow", &format!("-Zcrate-attr=feature({feature})")];
         build.arg(format!("--config=profile.{profile}.package.{package:?}.rustflags={flags:?}"));

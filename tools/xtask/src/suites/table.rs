@@ -304,7 +304,14 @@ pub(super) const SUITES: &[Suite] = &[
     suite(
         "faults::exactly_once",
         Concurrent,
-        GateExcept(60, &["the_endpoint_hides_failovers_of_a_sharded", "a_multiplexer_at"]),
+        GateExcept(
+            60,
+            &[
+                "the_endpoint_hides_failovers_of_a_sharded",
+                "the_proxy_hides_failovers_of_a_standalone",
+                "a_multiplexer_at",
+            ],
+        ),
         700,
         &[],
         &[SERVER, CLIENTS, REPLICATION, "jepsen/"],
