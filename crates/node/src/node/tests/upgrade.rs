@@ -163,7 +163,8 @@ async fn an_old_level_rises_by_itself_once_all_servers_answer() {
         let mut town = Town::without_cluster().await;
         town.create_at(level, Durability::QuorumFsync, 1, 3).await;
         town.kill(3);
-        sleep(Duration::from_secs(3600)).await;
+        // Both exceed the default of `server-replace-after`. Simulating an hour takes minutes.
+        sleep(Duration::from_secs(kvorum_testkit::by_stage(660, 3600))).await;
         assert_eq!(town.levels(&[1, 2]), [level].into());
         assert_eq!(town.topology().server(ServerId(3)).unwrap().tenure, ServerState::Settled);
         assert!(town.meets(4, 1).is_err());
