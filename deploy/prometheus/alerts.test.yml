@@ -173,6 +173,8 @@ tests:
       - {series: 'kvorum_max_clients{job="kvorum"}', values: 100+0x40}
       - {series: 'kvorum_replica_data_age_seconds{job="kvorum"}', values: 60+0x20 0+0x20}
       - {series: 'kvorum_memory_rejections_total{job="kvorum"}', values: 0+1x20 20+0x20}
+      - {series: 'kvorum_db_protected_bytes{job="kvorum"}', values: 95+0x20 50+0x20}
+      - {series: 'kvorum_db_quota_bytes{job="kvorum"}', values: 100+0x40}
       - {series: 'kvorum_client_connections_refused_total{job="kvorum"}', values: 0+1x20 20+0x20}
       - {series: 'kvorum_raft_elections_won_total{job="kvorum"}', values: 0+1x20 20+0x20}
       - {series: 'kvorum_unknown_outcomes_total{job="kvorum"}', values: 0+1x20 20+0x20}
@@ -187,6 +189,7 @@ tests:
           - {labels: '{alertname="KvorumReplicaStopped"}', value: 1}
           - {labels: '{alertname="KvorumReplicasMissing"}', value: 1}
           - {labels: '{alertname="KvorumMemoryRunsOut"}', value: 1}
+          - {labels: '{alertname="KvorumDatabaseQuotaRunsOut"}', value: 1}
           - {labels: '{alertname="KvorumConnectionsRunOut"}', value: 1}
           - {labels: '{alertname="KvorumReplicaBehind"}', value: 1}
           - {labels: '{alertname="KvorumCommandsRejected"}', value: 1}

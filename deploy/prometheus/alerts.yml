@@ -60,6 +60,14 @@ groups:
           summary: Shard {{ $labels.shard }} is at {{ $value | humanizePercentage }} of its memory limit, with few or no evictable keys
           description: At the limit, writes that need more memory fail with OOM.
 
+      - alert: KvorumDatabaseQuotaRunsOut
+        expr: max by (job, db) (kvorum_db_protected_bytes / kvorum_db_quota_bytes) > 0.9
+        for: 5m
+        labels: {severity: ticket, kind: database-memory-low}
+        annotations:
+          summary: Database {{ $labels.db }} is at {{ $value | humanizePercentage }} of its quota, with keys that cannot be evicted
+          description: At the quota, its writes fail with OOM. Raise database-maxmemory, or delete keys.
+
       - alert: KvorumReplicaStopped
         expr: kvorum_raft_failed == 1
         for: 1m

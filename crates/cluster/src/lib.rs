@@ -41,8 +41,9 @@ pub use level::{
 pub use origin::{ClusterOrigin, gives_way};
 pub use route::{ExpectedRole, Intent, Route, route};
 pub use settings::{
-    ADAPTIVE_HOLD, CLOCK_OFFSET, CROSS_SLOT, CROSS_SLOT_SCRIPT_LIMIT, ClusterSetting, CrossSlot, DEMOTION,
-    Demotion, IMPORT_MODE, MAX_MEMORY, MAX_MEMORY_POLICY, NOTIFY_EVENTS, SETTINGS, SettingValue,
+    ADAPTIVE_HOLD, CLOCK_OFFSET, CROSS_SLOT, CROSS_SLOT_SCRIPT_LIMIT, ClusterSetting, CrossSlot,
+    DATABASE_MAX_MEMORY, DATABASE_POLICY, DEMOTION, DatabaseValue, DatabaseValues, Demotion, IMPORT_MODE,
+    InvalidDatabaseValues, MAX_MEMORY, MAX_MEMORY_POLICY, NOTIFY_EVENTS, SETTINGS, SettingValue,
     SettingValues, Unit, UnknownSetting, WORK_PER_US, clock_offset, is_importing, upgrade_defaults,
 };
 pub use shard::entry::{CHUNKED_BYTES_MAX, Configure, Entry, EntryBuilder, EntryError, Header, Part};

@@ -88,6 +88,12 @@ pub struct StoredUser {
 }
 
 impl StoredUser {
+    /// Whether a rule, also one within a selector's parentheses, confines it to some databases.
+    pub fn names_databases(&self) -> bool {
+        let mut words = self.rules.iter().flat_map(|rule| rule.split(' '));
+        words.any(|word| word.starts_with("db=") || word == "resetdbs")
+    }
+
     fn bytes(&self, name: &str) -> usize {
         self.rules.iter().map(String::as_str).chain([name]).map(|text| text.chars().count() + 1).sum()
     }

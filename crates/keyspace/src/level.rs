@@ -149,6 +149,10 @@ pub enum Feature {
     PreparedRounds,
     /// A primary answers the probes of its standbys, which proves that both sites share one store.
     ProbeEcho,
+    /// Each database can have its own eviction policy and quota, and replicas skip victims that a policy protects.
+    DatabaseLimits,
+    /// ACL rules confine users to databases, and tracking feeds name the database of a change.
+    ConfinedUsers,
 }
 
 impl Feature {
@@ -220,7 +224,9 @@ impl Feature {
             | Feature::LongRequests
             | Feature::FewWakeups
             | Feature::PreparedRounds
-            | Feature::ProbeEcho => 5,
+            | Feature::ProbeEcho
+            | Feature::DatabaseLimits
+            | Feature::ConfinedUsers => 5,
         }
     }
 }

@@ -36,7 +36,9 @@ pub use command::{Command, Flags, Run, lookup};
 pub use copies::{CaptureGuard, CopyHost, CopyMeter};
 pub use keyspace::checksum::Effect;
 pub use keyspace::database::Key;
-pub use keyspace::eviction::{Choice, Evictor, NoMarks, Order, POLICIES, Policy};
+pub use keyspace::eviction::{
+    Choice, DatabaseUsage, Evictor, FullDatabases, NoMarks, Order, POLICIES, Policy, Quota,
+};
 pub use keyspace::hot_keys::HotKey;
 pub use keyspace::import_scope::{ImportScope, InvalidScope, ScopeClause};
 pub use keyspace::journal::{RECORD_HEAD_BYTES, Recorded, put_record, records};

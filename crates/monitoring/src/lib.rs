@@ -27,3 +27,4 @@ pub use health::overview::{ClusterRow, Overview, ReplicaRow, ServerRow, ShardRow
 pub use health::problems::{Level as ProblemLevel, Problem, Remedy};
 pub use http::serve_http;
 pub use jobs::migrations::MigrationProgress;
+pub use samples::databases::DatabaseSize;

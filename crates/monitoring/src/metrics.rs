@@ -5,6 +5,7 @@ use kvorum_config::Config;
 use kvorum_daemon::metrics::ports::{clients, commands};
 use kvorum_daemon::metrics::{self, Exposition};
 use kvorum_frontend::{MemoryReport, OomCause, PortStatus, ServerStatus};
+use kvorum_keyspace::Keyspace;
 use kvorum_node::{Buckets, CrossSlotStats, Metrics, Node, Shard};
 
 /// All metrics of a server, in Prometheus's text format. `health` adds the cluster-wide ones.
@@ -101,17 +102,32 @@ fn port(shard: &str, port: &PortStatus, out: &mut Exposition) {
     }
 }
 
-/// The size of database 0 in a replica, and of each other database that has keys.
+/// The size, the quota and the counters of database 0 in a replica, and of each other database that was used there.
 fn database_sizes(id: &str, shard: &Shard, out: &mut Exposition) {
-    let (_, totals) = shard.contents();
-    for (db, totals) in totals.iter().enumerate().filter(|(db, totals)| *db == 0 || totals.keys > 0) {
-        let help = "Accounted size of the data in bytes, by database.";
-        out.gauge(
-            "kvorum_db_used_bytes",
-            help,
-            &[("shard", id), ("db", &db.to_string())],
-            totals.bytes as f64,
-        );
+    for usage in shard.with_keyspace(Keyspace::database_usage) {
+        let db = usage.db.to_string();
+        let labels = [("shard", id), ("db", db.as_str())];
+        let gauges = [
+            ("kvorum_db_used_bytes", "Accounted size of the data in bytes, by database.", Some(usage.bytes)),
+            (
+                "kvorum_db_protected_bytes",
+                "The part of a database that its policy cannot evict.",
+                Some(usage.protected_bytes),
+            ),
+            ("kvorum_db_quota_bytes", "The database-maxmemory of a database, if it has one.", usage.quota),
+        ];
+        for (name, help, value) in gauges {
+            if let Some(value) = value {
+                out.gauge(name, help, &labels, value as f64);
+            }
+        }
+        for (name, help, value) in [
+            ("kvorum_db_hits_total", "Successful key lookups, by database.", usage.hits),
+            ("kvorum_db_misses_total", "Lookups of missing keys, by database.", usage.misses),
+            ("kvorum_db_evicted_keys_total", "Keys evicted to free memory, by database.", usage.evicted_keys),
+        ] {
+            out.counter(name, help, &labels, value as f64);
+        }
     }
 }
 

@@ -143,10 +143,17 @@ impl Upstream for ClusterUpstream {
         Box::pin(async { Ok(self.shared.verify_password(client, user, password).await?) })
     }
 
-    fn recheck<'a>(&'a self, client: &'a Client, args: Args<'a>, context: RunContext) -> BoxFuture<'a, ()> {
+    fn recheck<'a>(
+        &'a self,
+        client: &'a Client,
+        db: u16,
+        args: Args<'a>,
+        context: RunContext,
+    ) -> BoxFuture<'a, ()> {
+        let db = client.if_restricted(|user| user.names_databases().then_some(db)).flatten();
         // Without a server, the known rules decide.
         Box::pin(async move {
-            _ = self.shared.forward(client, &check_request(context, args), Purpose::Check).await
+            _ = self.shared.forward(client, &check_request(context, db, args), Purpose::Check).await
         })
     }
 

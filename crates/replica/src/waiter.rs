@@ -20,6 +20,8 @@ pub struct Waiter {
     pub served: oneshot::Receiver<Served>,
     /// Its row.
     pub command: &'static Command,
+    /// Its database.
+    pub db: u16,
     /// Its arguments, [packed](kvorum_keyspace::argv::pack).
     pub packed: Vec<u8>,
     /// Ends the wait from outside its task.

@@ -6,6 +6,6 @@ mod full_disk;
 pub(crate) mod point_in_time;
 mod recover_shard;
 mod resource_limits;
-mod restore;
+pub(crate) mod restore;
 mod runbooks;
 mod sites;

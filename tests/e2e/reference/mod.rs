@@ -1,6 +1,7 @@
 //! Replies compared with those of Redis, and behaviour at the documented limits.
 
 mod connection_burst;
+mod database_limits;
 mod defrag;
 mod differential;
 pub(crate) mod eviction;

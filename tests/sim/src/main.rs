@@ -143,6 +143,9 @@ struct Variant {
     /// Run clients of the endpoint that time out at a paused server and continue at another one instead
     #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle", "endpoint", "messages", "cross_slot"])]
     stalls: bool,
+    /// Run clients of the endpoint that fill caches beside protected databases instead
+    #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle", "endpoint", "messages", "cross_slot", "stalls"])]
+    protection: bool,
 }
 
 fn main() -> Result<ExitCode> {
@@ -165,6 +168,8 @@ fn main() -> Result<ExitCode> {
                 endpoint::cross_slot::run(seed, trace, variant.moves)
             } else if variant.stalls {
                 endpoint::stalls::run(seed, trace)
+            } else if variant.protection {
+                endpoint::protection::run(seed, trace)
             } else if variant.messages {
                 endpoint::messages::run(seed, trace)
             } else {
@@ -260,6 +265,7 @@ fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
     command.args(variant.messages.then_some("--messages"));
     command.args(variant.cross_slot.then_some("--cross-slot"));
     command.args(variant.stalls.then_some("--stalls"));
+    command.args(variant.protection.then_some("--protection"));
     if let Some(bug) = &variant.bug {
         command.args(["--bug", bug]);
     }

@@ -67,6 +67,13 @@ fn operator_commands_under_faults_keep_the_life_cycle_invariants() {
     assert_passes(&simulator(&["check", "--lifecycle", "--first", &first_seed(), "--seeds", seeds]));
 }
 
+/// Seven seeds cover seven policies.
+#[test]
+fn caches_overflow_and_no_protected_key_is_evicted() {
+    let seeds = repetitions(by_stage("1", "7"), "200");
+    assert_passes(&simulator(&["check", "--protection", "--first", &first_seed(), "--seeds", seeds]));
+}
+
 /// Every seed injects all session faults. Six seeds combine both chunk sizes with and without random faults.
 #[test]
 fn endpoints_run_every_write_once_and_hide_faults() {

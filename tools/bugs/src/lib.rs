@@ -191,6 +191,8 @@ pub enum Bug {
     SizeChanged,
     /// An eviction does not advance the change sequence, as it does in the release.
     EvictionChanged,
+    /// A leader evicts for a new `maxmemory` before its log has the policies that came with it.
+    EvictsBeforeProtection,
     /// The aggregator `avg` rounds differently than in the release.
     AggregationChanged,
     /// The target of an aborted slot migration keeps the staged keys, which the release discards.
@@ -208,7 +210,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 98] = [
+pub const BUGS: [(&str, Bug); 99] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -300,6 +302,7 @@ pub const BUGS: [(&str, Bug); 98] = [
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),
     ("eviction-changed", Bug::EvictionChanged),
+    ("evicts-before-protection", Bug::EvictsBeforeProtection),
     ("aggregation-changed", Bug::AggregationChanged),
     ("migration-step-changed", Bug::MigrationStepChanged),
     ("session-changed", Bug::SessionChanged),

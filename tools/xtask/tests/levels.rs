@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const EXCEPTIONS: [(&str, &str); 12] = [
     ("keyspace/", "apply"),
     ("cluster/src/shard/", "apply"),
-    ("cluster/src/settings.rs", "apply"),
+    ("cluster/src/settings/mod.rs", "apply"),
     ("cluster/src/topology/meta.rs", "apply"),
     ("cluster/src/topology/mod.rs", "apply"),
     ("cluster/src/topology/moves.rs", "apply"),

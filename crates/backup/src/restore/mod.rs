@@ -16,10 +16,9 @@ use crate::read::{Backup, VerifyReport};
 use anyhow::{Context, Result, anyhow, ensure};
 use kvorum_cluster::recount::{self, OLD_LEVEL, OverLimit, Recount};
 use kvorum_cluster::{
-    Configure, Durability, FEATURE_LEVEL, Location, MAX_MEMORY, MAX_MEMORY_POLICY, Mode, ServerId,
-    SettingValues, Shard, ShardMachine, Topology,
+    Configure, Durability, FEATURE_LEVEL, Location, MAX_MEMORY, Mode, ServerId, SettingValues, Shard,
+    ShardMachine, Topology,
 };
-use kvorum_keyspace::Policy;
 use kvorum_node::{NewDirectory, NodeConfig};
 use kvorum_raft::Environment;
 use kvorum_raft::disk::{Disk, StdDisk};
@@ -246,7 +245,7 @@ impl<'a> Restoration<'a> {
     }
 
     fn check_server_memory(&mut self, report: &VerifyReport) -> Result<()> {
-        let evicts = Policy::numbered(self.topology.setting(MAX_MEMORY_POLICY) as usize).order.is_some();
+        let evicts = self.topology.evicts();
         let fullest = self.fullest_old_server(report);
         for (server, config) in &self.targets {
             let bytes = self.bytes_on(*server, report);

@@ -1031,6 +1031,13 @@ impl ShardMachine {
             sink.error(&refused(command, error.text()));
             return None;
         }
+        let full_databases = self.keyspace.full_databases();
+        if let Err(error) = full_databases.admit(command, db, args)
+            && !self.is_admitted(command)
+        {
+            sink.error(&refused(command, error.text()));
+            return None;
+        }
         self.keyspace.set_author(sink.author());
         let misses = KeyMisses::wanted_by(sink);
         let owns = owned_slots(self.configuration.as_ref(), db);
@@ -1038,6 +1045,7 @@ impl ShardMachine {
             owns: owns.as_ref().map(|owns| owns as _),
             is_pinned: self.is_pinned(db),
             out_of_memory: full.is_some(),
+            full_databases,
             may_wait: command.flags.has(Flags::BLOCKING),
             misses: misses.as_ref(),
             ..context

@@ -5,6 +5,7 @@
 mod balance;
 mod blocked;
 mod budget;
+mod databases;
 mod describe;
 mod determinism;
 mod entry;

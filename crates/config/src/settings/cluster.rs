@@ -6,8 +6,10 @@ use crate::units::parse_bytes;
 use crate::values::EventClasses;
 use crate::values::live::{not_one_of, one_of, out_of_range, parse_number};
 use clap::{Arg, ArgMatches};
-use kvorum_cluster::{ClusterSetting, SETTINGS, SettingValue, SettingValues, Unit};
-use kvorum_keyspace::{ErrorRate, ImportScope, InvalidScope, SeriesSettings};
+use kvorum_cluster::{
+    ClusterSetting, DatabaseValue, DatabaseValues, SETTINGS, SettingValue, SettingValues, Unit,
+};
+use kvorum_keyspace::{ErrorRate, ImportScope, InvalidScope, POLICIES, SeriesSettings};
 
 /// The values that a server's own sources give to settings of the whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -29,6 +31,13 @@ pub fn parse_cluster_value(setting: &ClusterSetting, text: &[u8]) -> Result<Sett
         Unit::ErrorRate => {
             let rate = ErrorRate::parse(text).ok_or("argument must be a number between 0 and 1 exclusive")?;
             return Ok(SettingValue::Text(rate.to_string()));
+        }
+        Unit::PerDatabase(kind) => {
+            let values = DatabaseValues::parse(kind, &words, |value| match kind {
+                DatabaseValue::Policy => word_number(POLICIES, value).map(|number| number as u64),
+                DatabaseValue::Bytes => parse_bytes(value),
+            });
+            return Ok(SettingValue::Text(values.map_err(|error| error.to_string())?.to_string()));
         }
         Unit::Series(setting) => {
             let mut series = SeriesSettings::default();
@@ -65,7 +74,12 @@ pub fn show_cluster_value(setting: &ClusterSetting, value: &SettingValue) -> Str
         SettingValue::Text(text) => return text.clone(),
     };
     match setting.unit {
-        Unit::Bytes | Unit::Count | Unit::ChunkBytes | Unit::Series(_) | Unit::ErrorRate => value.to_string(),
+        Unit::Bytes
+        | Unit::Count
+        | Unit::ChunkBytes
+        | Unit::Series(_)
+        | Unit::ErrorRate
+        | Unit::PerDatabase(_) => value.to_string(),
         Unit::Word(options) => {
             options.get(value as usize).map_or_else(|| value.to_string(), |&word| word.to_owned())
         }

@@ -78,7 +78,7 @@ impl Setting {
                 Unit::Bytes | Unit::ChunkBytes => Form::Bytes,
                 Unit::Count => Form::Number,
                 Unit::Word(_) | Unit::ImportMode => Form::Word,
-                Unit::Events | Unit::Series(_) | Unit::ErrorRate => Form::Text,
+                Unit::Events | Unit::Series(_) | Unit::ErrorRate | Unit::PerDatabase(_) => Form::Text,
             },
         };
         of_type.of_setting(&self.name())

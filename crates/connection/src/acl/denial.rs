@@ -20,13 +20,17 @@ pub enum Reason {
     Command,
     Key,
     Channel,
+    Database,
 }
 
 impl Reason {
-    pub const WORDS: [&str; 4] = ["auth", "command", "key", "channel"];
+    pub const WORDS: [&str; 5] = ["auth", "command", "key", "channel", "database"];
 
-    /// Says that a user may not use this command, key or channel.
+    /// Says that a user may not use this command, key, channel or database.
     pub fn describe(self, user: &[u8], object: &[u8]) -> Vec<u8> {
+        if self == Reason::Database {
+            return [b"User ", user, b" has no permissions to access database ", object].concat();
+        }
         let verb: &[u8] = if self == Reason::Command { b"run" } else { b"access" };
         let noun = Reason::WORDS[self as usize].as_bytes();
         [b"User ", user, b" has no permissions to ", verb, b" the '", object, b"' ", noun].concat()
@@ -71,6 +75,7 @@ impl Denial {
         let explain = |prefix: &[u8]| {
             let reason = match self {
                 Denial::Command => Reason::Command.describe(user, command.name.as_bytes()),
+                Denial::Database(_) => b"No permissions to access database".to_vec(),
                 Denial::Key(_) => b"No permissions to access a key".to_vec(),
                 _ => b"No permissions to access a channel".to_vec(),
             };
@@ -85,6 +90,7 @@ impl Denial {
             (_, Context::Exec) => {
                 let denied = match self {
                     Denial::Command => "execute the command or subcommand",
+                    Denial::Database(_) => "access the database",
                     Denial::Key(_) => "touch the specified keys",
                     _ => "access one of the channels used as arguments",
                 };
@@ -97,10 +103,13 @@ impl Denial {
         Error::owned(text)
     }
 
-    /// Its kind and the name of the command, key or channel. `None` for an option of SORT, which is an error of that command.
+    /// Its kind and the name of the command, key, channel or database. `None` for an option of SORT, which is an error of that command.
     pub fn object<'a>(self, command: &Command, args: Args<'a>) -> Option<(Reason, &'a [u8])> {
         match self {
             Denial::Command => Some((Reason::Command, command.name.as_bytes())),
+            Denial::Database(index) => {
+                Some((Reason::Database, index.map_or(command.name.as_bytes(), |it| args[it])))
+            }
             Denial::Key(index) => Some((Reason::Key, args[index])),
             Denial::Channel(index) => Some((Reason::Channel, args[index])),
             Denial::Sort(_) => None,
@@ -113,7 +122,7 @@ impl Denial {
 pub struct DenialLog {
     /// The newest first, and the number of entries so far.
     entries: Mutex<(VecDeque<Entry>, u64)>,
-    counts: [AtomicU64; 4],
+    counts: [AtomicU64; Reason::WORDS.len()],
 }
 
 #[derive(Debug)]
@@ -152,7 +161,7 @@ impl DenialLog {
     }
 
     /// The numbers by [`Reason`].
-    pub fn counts(&self) -> [u64; 4] {
+    pub fn counts(&self) -> [u64; Reason::WORDS.len()] {
         self.counts.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 

@@ -6,6 +6,7 @@
 
 pub(crate) mod absent;
 mod catalog;
+mod databases;
 mod denial;
 pub mod file;
 mod selector;

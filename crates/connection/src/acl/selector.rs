@@ -1,7 +1,8 @@
-//! A selector: commands, with the keys and channels that they may use. A user has one, and may have more in parentheses.
+//! A selector: commands, with the databases, keys and channels that they may use. A user has one, and may have more in parentheses.
 
 use super::absent;
 use super::catalog::{self, Catalog};
+use super::databases::Databases;
 use kvorum_keyspace::command::{ACL_CATEGORIES, Begin, Find, KeySpec};
 use kvorum_keyspace::{Args, Command, Flags, glob};
 
@@ -20,6 +21,8 @@ const WRITE: u8 = 2;
 /// Why a request is refused, in the order in which it is checked. The numbers are indexes of arguments.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Denial {
+    /// The database in an argument, or else the selected one.
+    Database(Option<usize>),
     Command,
     Key(usize),
     Channel(usize),
@@ -40,6 +43,7 @@ pub(super) struct Selector {
     first_arguments: Vec<(&'static str, Vec<u8>)>,
     keys: Patterns,
     channels: Patterns,
+    pub(super) databases: Databases,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -101,6 +105,7 @@ impl Selector {
             first_arguments: Vec::new(),
             keys: Patterns::default(),
             channels: Patterns::default(),
+            databases: Databases::All,
         }
     }
 
@@ -108,8 +113,9 @@ impl Selector {
     pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), &'static str> {
         match (rule.to_ascii_lowercase().as_slice(), rule) {
             (b"allkeys" | b"~*", _) => self.keys = Patterns::all(),
-            // Valkey writes this for each user. No rule restricts databases here.
-            (b"alldbs", _) => {}
+            (b"alldbs", _) => self.databases = Databases::All,
+            (b"resetdbs", _) => self.databases = Databases::Only([].into()),
+            ([b'd', b'b', b'=', list @ ..], _) => self.databases = Databases::parse(list)?,
             (b"resetkeys", _) => self.keys = Patterns::default(),
             (b"allchannels" | b"&*", _) => self.channels = Patterns::all(),
             (b"resetchannels", _) => self.channels = Patterns::default(),
@@ -163,6 +169,7 @@ impl Selector {
             && self.commands.iter().all(|(allows, _)| *allows)
             && self.keys.is_all
             && self.channels.is_all
+            && self.databases == Databases::All
     }
 
     /// Whether it may read every key.
@@ -171,8 +178,8 @@ impl Selector {
             || self.keys.list.iter().any(|(pattern, rights)| pattern == b"*" && rights & READ != 0)
     }
 
-    pub(super) fn may_read(&self, key: &[u8]) -> bool {
-        self.keys.allow(key, || READ)
+    pub(super) fn may_read(&self, db: u16, key: &[u8]) -> bool {
+        self.databases.contains(db) && self.keys.allow(key, || READ)
     }
 
     /// A pattern is allowed only if it is one of the selector's, letter for letter.
@@ -187,8 +194,9 @@ impl Selector {
         self.channels.is_all || self.channels == other.channels
     }
 
-    /// Checks a request with the [row that it names](catalog::named).
-    pub(super) fn check(&self, command: &Command, args: Args<'_>) -> Result<(), Denial> {
+    /// Checks a request in a database, with the [row that it names](catalog::named).
+    pub(super) fn check(&self, command: &Command, db: u16, args: Args<'_>) -> Result<(), Denial> {
+        self.databases.check(command, db, args)?;
         let by_argument = |(name, argument): &(&str, Vec<u8>)| {
             *name == command.name && args.get(1).is_some_and(|first| first.eq_ignore_ascii_case(argument))
         };
@@ -260,7 +268,8 @@ impl Selector {
             .key_rules()
             .into_iter()
             .map(|rule| if rule == b"~*" && !self.keys.is_all { b"%RW~*".to_vec() } else { rule });
-        [keys.collect(), reset, self.channel_rules(), self.command_rules()].concat()
+        let databases = self.databases.rule().into_iter().collect();
+        [keys.collect(), reset, self.channel_rules(), databases, self.command_rules()].concat()
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn user(rules: &str) -> User {
 
 fn check(user: &User, line: &str) -> Result<(), Denial> {
     let args = split(line);
-    user.check(named(crate::command::lookup(args[0]).unwrap(), &args), &args)
+    user.check(named(crate::command::lookup(args[0]).unwrap(), &args), 0, &args)
 }
 
 #[test]
@@ -24,8 +24,8 @@ fn every_command_of_every_port_needs_a_right() {
     let (nothing, no_keys) = (user("on allkeys allchannels"), user("on +@all"));
     for entry in COMMAND_SET.acl.entries() {
         let (command, name) = (entry.command, entry.command.name);
-        assert_eq!(nothing.check(command, &[b"x"]).is_ok(), command.flags.has(Flags::NO_AUTH), "{name}");
-        assert_eq!(user(&format!("+{name}")).check(command, &[b"x"]), Ok(()), "{name}");
+        assert_eq!(nothing.check(command, 0, &[b"x"]).is_ok(), command.flags.has(Flags::NO_AUTH), "{name}");
+        assert_eq!(user(&format!("+{name}")).check(command, 0, &[b"x"]), Ok(()), "{name}");
         // A command that names a key or a channel in its usage has to say where it is.
         let words =
             command.usage.split(|letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter));
@@ -37,7 +37,7 @@ fn every_command_of_every_port_needs_a_right() {
         if names_data && !only_names {
             let forms = ["1 1 1 1 1 1", "1 1 1 1 1 STREAMS 1 1"]
                 .map(|rest| format!("{} {rest}", name.replace('|', " ")));
-            assert!(forms.iter().any(|line| no_keys.check(command, &split(line)).is_err()), "{name}");
+            assert!(forms.iter().any(|line| no_keys.check(command, 0, &split(line)).is_err()), "{name}");
         }
     }
     let exempt = COMMAND_SET.acl.entries().iter().filter(|entry| entry.command.flags.has(Flags::NO_AUTH));
@@ -122,7 +122,7 @@ fn a_file_is_read_as_people_write_it_and_its_errors_quote_no_password() {
 #[test]
 fn a_label_query_reads_only_the_keys_of_selectors_that_allow_it() {
     let ann = Arc::new(user("+ts.mget ~shop:* (+get ~hr:*) (+ts.mget ~web:*)"));
-    let readable = ann.readable_keys(&split("TS.MGET FILTER a=b"));
+    let readable = ann.readable_keys(0, &split("TS.MGET FILTER a=b"));
     assert_eq!(["shop:1", "hr:1", "web:1"].map(|key| readable(key.as_bytes())), [true, false, true]);
 }
 
@@ -176,4 +176,78 @@ fn module_commands_need_their_category_and_all_their_keys() {
 #[test]
 fn a_cluster_cursor_needs_no_key_permission() {
     assert_eq!(check(&user("+@keyspace ~a"), "CLUSTERSCAN 0-{b}-0"), Ok(()));
+}
+
+#[test]
+fn database_rules_are_read_and_shown_as_in_valkey() {
+    for (rules, shown) in [
+        ("db=2,1 DB=3,1,1", " db=1,3"),
+        ("resetdbs", " resetdbs"),
+        ("db=1 alldbs", ""),
+        ("db=200", " db=200"),
+    ] {
+        let ann = user(rules);
+        assert_eq!(
+            String::from_utf8(ann.line()).unwrap(),
+            format!("user ann off resetchannels{shown} -@all")
+        );
+        assert_eq!(User::from_stored(&COMMAND_SET.acl, "ann", &ann.stored()), ann);
+        assert_eq!(ann.stored().names_databases(), !shown.is_empty());
+    }
+    assert!(user("(+get db=1)").stored().names_databases());
+    for (rule, why) in [
+        ("db=", "Syntax error"),
+        ("db=1,", "Syntax error"),
+        ("db=one", "Syntax error"),
+        ("db=-1", "The provided database ID is out of range"),
+        ("db=99999999999", "The provided database ID is out of range"),
+    ] {
+        let error = user("on").with_rules(&split(rule), 1).unwrap_err();
+        assert!(error.text().ends_with(why.as_bytes()), "{rule}");
+    }
+}
+
+#[test]
+fn a_confined_user_can_neither_use_nor_name_another_database() {
+    let ann = user("on ~* &* +@all db=1,2");
+    let check_in = |db, line| {
+        let args = split(line);
+        ann.check(named(crate::command::lookup(args[0]).unwrap(), &args), db, &args)
+    };
+    for line in
+        ["PING", "INFO", "PUBLISH c m", "SCRIPT LOAD x", "SELECT 1", "SELECT 99", "SWAPDB 1 2", "MULTI"]
+    {
+        assert_eq!(check_in(0, line), Ok(()), "{line}");
+    }
+    for line in [
+        "GET k",
+        "DBSIZE",
+        "FLUSHDB",
+        "WATCH k",
+        "EVAL x 0",
+        "MOVE k 1",
+        "TS.MGET FILTER a=b",
+        "MEMORY USAGE k",
+        "MIGRATE h 1 k 0 1",
+        "CLUSTER GETKEYSINSLOT 1 1",
+    ] {
+        assert_eq!((check_in(0, line), check_in(1, line)), (Err(Denial::Database(None)), Ok(())), "{line}");
+    }
+    for (line, index) in
+        [("SELECT 0", 1), ("SWAPDB 1 3", 2), ("MOVE k 0", 2), ("COPY a b DB 2 REPLACE db 0", 7)]
+    {
+        assert_eq!(check_in(1, line), Err(Denial::Database(Some(index))), "{line}");
+    }
+    for line in ["FLUSHALL", "MONITOR", "SYNC", "SLOWLOG GET", "HOTKEYS GET", "DEBUG DIGEST"] {
+        assert_eq!(check_in(1, line), Err(Denial::Database(None)), "{line}");
+    }
+}
+
+#[test]
+fn each_selector_has_its_own_databases() {
+    let ann = Arc::new(user("on +@all ~a* db=1 (+@all ~* db=2)"));
+    let finds = |db| Arc::clone(&ann).readable_keys(db, &split("TS.MGET FILTER a=b"))(b"b");
+    assert_eq!([0, 1, 2].map(finds), [false, false, true]);
+    assert_eq!([0, 1, 2].map(|db| ann.may_read(db, b"a")), [false, true, true]);
+    assert!(!ann.reads_all_keys());
 }

@@ -1,9 +1,10 @@
 //! A user: its passwords and its selectors, made from the rules of ACL SETUSER.
 
 use super::Catalog;
+use super::databases::Databases;
 use super::selector::{Denial, SYNTAX, Selector, UNKNOWN_NAME, has_blank};
 use kvorum_cluster::StoredUser;
-use kvorum_keyspace::{Args, Command, Error, Readable, Sink};
+use kvorum_keyspace::{Args, Command, DATABASES, Error, Readable, Sink};
 use std::hint::black_box;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -239,21 +240,33 @@ impl User {
         !self.selectors.iter().any(Selector::allows_everything)
     }
 
+    /// Whether it may read every key of every database.
     pub fn reads_all_keys(&self) -> bool {
-        self.selectors.iter().any(Selector::reads_all_keys)
+        let reads_all = |db| self.selectors.iter().any(|it| it.reads_all_keys() && it.databases.contains(db));
+        (0..DATABASES).all(reads_all)
     }
 
-    pub fn may_read(&self, key: &[u8]) -> bool {
-        self.selectors.iter().any(|selector| selector.may_read(key))
+    pub fn may_read(&self, db: u16, key: &[u8]) -> bool {
+        self.selectors.iter().any(|selector| selector.may_read(db, key))
+    }
+
+    /// Whether any of its selectors has a database.
+    pub fn has_database(&self, db: u16) -> bool {
+        self.selectors.iter().any(|selector| selector.databases.contains(db))
+    }
+
+    /// Whether the verdict on a request can depend on the selected database.
+    pub fn names_databases(&self) -> bool {
+        self.selectors.iter().any(|selector| selector.databases != Databases::All)
     }
 
     /// The keys that a request may find by itself: those of the selectors that allow its command.
-    pub(crate) fn readable_keys(self: Arc<Self>, args: Args<'_>) -> Readable {
+    pub(crate) fn readable_keys(self: Arc<Self>, db: u16, args: Args<'_>) -> Readable {
         let command = args.first().and_then(|name| self.catalog().lookup(name));
         let allows =
-            |index: &usize| command.is_some_and(|row| self.selectors[*index].check(row, args).is_ok());
+            |index: &usize| command.is_some_and(|row| self.selectors[*index].check(row, db, args).is_ok());
         let allowing: Vec<usize> = (0..self.selectors.len()).filter(allows).collect();
-        Rc::new(move |key| allowing.iter().any(|index| self.selectors[*index].may_read(key)))
+        Rc::new(move |key| allowing.iter().any(|index| self.selectors[*index].may_read(db, key)))
     }
 
     /// Its name and its rules, for a server that runs commands of its client.
@@ -270,7 +283,7 @@ impl User {
         ["sentinel|get-master-addr-by-name", "sentinel|master", "sentinel|masters"]
             .iter()
             .filter_map(|name| self.catalog().find(name.as_bytes()))
-            .any(|command| self.check(command, &[]).is_ok())
+            .any(|command| self.check(command, 0, &[]).is_ok())
     }
 
     /// Whether it certainly has all channels of another user.
@@ -278,12 +291,12 @@ impl User {
         other.selectors.iter().all(|theirs| self.selectors.iter().any(|own| own.has_channels_of(theirs)))
     }
 
-    /// Checks a request with the [row that it names](super::named). One selector must allow all of it. Otherwise the denial is that of the
+    /// Checks a request in a database, with the [row that it names](super::named). One selector must allow all of it. Otherwise the denial is that of the
     /// selector that came farthest.
-    pub fn check(&self, command: &Command, args: Args<'_>) -> Result<(), Denial> {
-        let mut farthest = Denial::Command;
+    pub fn check(&self, command: &Command, db: u16, args: Args<'_>) -> Result<(), Denial> {
+        let mut farthest = Denial::Database(None);
         for selector in &self.selectors {
-            match selector.check(command, args) {
+            match selector.check(command, db, args) {
                 Ok(()) => return Ok(()),
                 Err(denial) => farthest = farthest.max(denial),
             }
@@ -318,20 +331,22 @@ impl User {
         [vec![b"user".to_vec(), self.name.clone()], self.rules()].concat().join(&b' ')
     }
 
-    /// The reply of ACL GETUSER.
+    /// The reply of ACL GETUSER: that of Redis, with Valkey's field `databases` if a rule names any.
     pub fn describe(&self, out: &mut dyn Sink) {
+        let fields = 3 + usize::from(self.names_databases());
         let describe = |selector: &Selector, out: &mut dyn Sink| {
             let parts = [
                 ("commands", selector.command_rules()),
                 ("keys", selector.key_rules()),
                 ("channels", selector.channel_rules()),
+                ("databases", selector.databases.shown()),
             ];
-            for (name, rules) in parts {
+            for (name, rules) in parts.into_iter().take(fields) {
                 out.bulk(name.as_bytes());
                 out.bulk(&rules.join(&b' '));
             }
         };
-        out.map(6);
+        out.map(3 + fields);
         out.bulk(b"flags");
         out.set(self.flags().count());
         self.flags().for_each(|flag| out.bulk(flag.as_bytes()));
@@ -342,7 +357,7 @@ impl User {
         out.bulk(b"selectors");
         out.array(self.selectors.len() - 1);
         for selector in &self.selectors[1..] {
-            out.map(3);
+            out.map(fields);
             describe(selector, out);
         }
     }

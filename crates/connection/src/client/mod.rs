@@ -421,6 +421,11 @@ impl Client {
             .store(login.user.as_ref().is_some_and(|user| user.is_restricted()), Ordering::Release);
     }
 
+    /// Whether its user may learn of the keys and the changes of a database.
+    pub fn sees_database(&self, db: u16) -> bool {
+        self.if_restricted(|user| user.has_database(db)).unwrap_or(true)
+    }
+
     /// Looks at its user, unless that may do everything.
     #[inline]
     pub fn if_restricted<T>(&self, look: impl FnOnce(&Arc<User>) -> T) -> Option<T> {

@@ -402,10 +402,10 @@ impl Sink for BatchOutcome {
         port.server.channels.receivers(channel, sharded, scope)
     }
 
-    fn permits(&mut self, args: Args<'_>, is_attempt: bool) -> Outcome {
+    fn permits(&mut self, db: u16, args: Args<'_>, is_attempt: bool) -> Outcome {
         let Some(user) = &self.user else { return Ok(()) };
         let command = acl::named(user.catalog().lookup(args[0]).ok_or(Error::SYNTAX)?, args);
-        let Err(denial) = user.check(command, args) else { return Ok(()) };
+        let Err(denial) = user.check(command, db, args) else { return Ok(()) };
         match denial.object(command, args) {
             None if !is_attempt => return Ok(()),
             Some((reason, object)) if is_attempt && self.denials.len() < DENIALS => {
@@ -417,8 +417,8 @@ impl Sink for BatchOutcome {
         Err(denial.error(command, Context::Script, &user.name))
     }
 
-    fn readable(&self, args: Args<'_>) -> Option<kvorum_keyspace::Readable> {
-        Some(self.user.clone()?.readable_keys(args))
+    fn readable(&self, db: u16, args: Args<'_>) -> Option<kvorum_keyspace::Readable> {
+        Some(self.user.clone()?.readable_keys(db, args))
     }
 
     fn expects_all_shards(&self) -> bool {

@@ -97,7 +97,7 @@ pub struct PortStats {
     /// Milliseconds in which the data were above `maxmemory` and no key could go: in all, and since that began last.
     pub exceeded_ms: [AtomicU64; 2],
     /// Failed logins and refused commands, by [`Reason`](crate::acl::Reason).
-    pub denials: [AtomicU64; 4],
+    pub denials: [AtomicU64; crate::acl::Reason::WORDS.len()],
     /// Times that a connection was held because there was no leader.
     pub holds: AtomicU64,
     rates: Mutex<Rates>,

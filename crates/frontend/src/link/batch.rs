@@ -375,5 +375,5 @@ fn reply_of(served: Option<Served>) -> Result<Option<Box<BatchOutcome>>, Stop> {
 /// Whether a proxy's user may learn which keys change.
 pub(super) fn may_track(user: &User) -> bool {
     let row = command::lookup(b"client").and_then(|client| client.subcommand(b"tracking"));
-    row.is_some_and(|row| user.check(row, &[b"client", b"tracking", b"on"]).is_ok())
+    row.is_some_and(|row| user.check(row, 0, &[b"client", b"tracking", b"on"]).is_ok())
 }

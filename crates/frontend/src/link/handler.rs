@@ -218,6 +218,7 @@ impl Handler {
                 has_read = true;
                 self.quiet_intervals = 0;
                 self.unheard_intervals = 0;
+                self.link.feed.set_level(self.link.shard.level());
                 if let Some(client) = &self.link.client {
                     client.record_active(clock::now());
                     if bytes > HEARTBEAT_BYTES {

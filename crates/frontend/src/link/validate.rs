@@ -152,7 +152,7 @@ impl Validator<'_> {
                 return Err(BAD_TRANSACTION.into());
             }
             // Otherwise the outcome of EXEC would tell whether any key exists.
-            self.check_nested(db, &[b"watch", &key], Context::Queue)?;
+            self.check_nested(key_db, &[b"watch", &key], Context::Queue)?;
         }
         let limit = request_limit(self.origin.port);
         let mut writes = false;
@@ -169,7 +169,7 @@ impl Validator<'_> {
                 {
                     return Err(NOT_INSIDE_MULTI.into());
                 }
-                Part::Data(command, _, args) => {
+                Part::Data(command, db, args) => {
                     self.check_nested(db, &args, Context::Queue)?;
                     writes |= command.is_write();
                     grows |= command.is_write() && command.flags.has(Flags::DENYOOM);
@@ -213,7 +213,7 @@ impl Validator<'_> {
         }
         if let Some(user) = self.origin.restricted_user() {
             let named = acl::named(top, args);
-            if let Err(denial) = user.check(named, args) {
+            if let Err(denial) = user.check(named, db, args) {
                 let denied = denial
                     .object(named, args)
                     .map(|(reason, object)| Denied::new(reason, context, object, &user.name));

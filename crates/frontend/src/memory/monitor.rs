@@ -113,7 +113,11 @@ impl MemoryMonitor {
                 commands = total.checked_sub(before).unwrap_or(total),
                 used = data.bytes,
                 limit = data.limit,
-                limited_by = if data.limited_by_maxmemory { "maxmemory" } else { "server-memory" },
+                limited_by = match cause {
+                    OomCause::Quota => "database-maxmemory",
+                    _ if data.limited_by_maxmemory => "maxmemory",
+                    _ => "server-memory",
+                },
                 remedy = cause.remedy(),
                 "commands rejected with OOM; `kvorum cluster status` shows which limit to raise"
             );

@@ -13,7 +13,7 @@ use kvorum_replica::Publication;
 /// The class of an event, and its name in Redis; `None` when Redis tells nobody.
 fn event(name: &'static str) -> Option<(u8, &'static str)> {
     let class = match name {
-        "flushdb" | "unflushdb" | "swapdb" | "moved-out" | "xreadgroup" | "xack" | "xclaim"
+        "flushdb" | "flushall" | "unflushdb" | "swapdb" | "moved-out" | "xreadgroup" | "xack" | "xclaim"
         | "xautoclaim" => return None,
         "bitfield" | series::UNANNOUNCED => return None,
         // The events of a push and a pop follow it.

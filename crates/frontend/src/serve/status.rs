@@ -215,10 +215,10 @@ impl ServerStatus {
 pub struct Permissions(Arc<User>);
 
 impl Permissions {
-    /// Whether the user may run this request on a data port.
-    pub fn may_run(&self, args: Args<'_>) -> bool {
+    /// Whether the user may run this request in a database of a data port.
+    pub fn may_run(&self, db: u16, args: Args<'_>) -> bool {
         let command = args.first().and_then(|name| self.0.catalog().lookup(name));
-        command.is_some_and(|top| self.0.check(named(top, args), args).is_ok())
+        command.is_some_and(|top| self.0.check(named(top, args), db, args).is_ok())
     }
 
     /// Whether the user has `nopass`, so that a login proves nothing.
@@ -226,9 +226,14 @@ impl Permissions {
         self.0.takes_any_password()
     }
 
-    /// Whether one of the user's key patterns grants read access to this key.
-    pub fn may_read(&self, key: &[u8]) -> bool {
-        self.0.may_read(key)
+    /// Whether one of the user's key patterns grants read access to this key of a database.
+    pub fn may_read(&self, db: u16, key: &[u8]) -> bool {
+        self.0.may_read(db, key)
+    }
+
+    /// Whether the user's rules leave it this database.
+    pub fn has_database(&self, db: u16) -> bool {
+        self.0.has_database(db)
     }
 
     /// Whether the user may read every key.

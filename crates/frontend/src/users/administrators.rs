@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 fn is_administrator(user: &User) -> bool {
-    user.catalog().find(b"acl|setuser").is_some_and(|command| user.check(command, &[]).is_ok())
+    user.catalog().find(b"acl|setuser").is_some_and(|command| user.check(command, 0, &[]).is_ok())
 }
 
 /// The users of a server, as its peer port asks them.

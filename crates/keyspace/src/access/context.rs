@@ -13,6 +13,8 @@ pub struct Context<'a> {
     pub is_pinned: bool,
     /// Whether commands fail that may need more memory.
     pub out_of_memory: bool,
+    /// The databases that were above their quota when the command began.
+    pub full_databases: crate::FullDatabases,
     /// Whether a command may wait for a key. In transactions and scripts it gets null instead.
     pub may_wait: bool,
     /// Set for a command that runs Lua on this server only. It selects the `ScriptReplication`.
@@ -90,6 +92,7 @@ impl Default for Context<'_> {
             owns: None,
             is_pinned: false,
             out_of_memory: false,
+            full_databases: crate::FullDatabases::NONE,
             may_wait: false,
             supervisor: None,
             key: None,

@@ -127,14 +127,15 @@ impl<'a> Reader<'a> {
 
     #[inline]
     fn note_use(&self, key: &[u8], record: &Record<'_>) {
-        match self.keyspace.rules.limits.eviction.counts_uses() {
+        let policy = self.keyspace.limits().policy(self.db);
+        match policy.counts_uses() {
             true => self.keyspace.count_read(
                 record,
                 self.db,
                 self.keyspace.key(&self.context, key).at,
                 self.now_ms,
             ),
-            false => record.used.touch_under(&self.keyspace.rules.limits.eviction, self.now_ms),
+            false => record.used.touch_under(policy, self.now_ms),
         }
     }
 
@@ -153,7 +154,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn look_silently(&self, key: &[u8]) -> Option<Record<'_>> {
         let record = self.peek(key);
         if self.is_counted {
-            let reads = &self.keyspace.reads;
+            let reads = self.keyspace.reads.of(self.db);
             let number =
                 if record.is_some() { &reads.hits } else { &reads.misses }.fetch_add(1, Ordering::Relaxed);
             self.keyspace.count_use(number, self.db, key, self.now_ms);

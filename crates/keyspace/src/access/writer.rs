@@ -316,13 +316,13 @@ impl<'a> Writer<'a> {
     /// Counts a use of a key under an LFU policy.
     #[inline]
     fn count_frequency(&mut self, key: Key<'_>) {
-        let policy = &self.keyspace.rules.limits.eviction;
+        let policy = self.keyspace.limits().policy(self.db);
         if policy.counts_uses()
             && self.counted.replace(key.at.hash) != Some(key.at.hash)
             && let Some(record) = self.keyspace.tables(self.db).get(key.bytes, key.at)
         {
             match self.keyspace.journal {
-                None => _ = self.keyspace.count_frequency(&record, key.at, self.now_ms),
+                None => _ = self.keyspace.count_frequency(&record, self.db, key.at, self.now_ms),
                 // The write of a trial is counted when it is applied.
                 Some(_) => record.used.set_frequency(record.used.frequency(policy, self.now_ms), self.now_ms),
             }
@@ -332,7 +332,7 @@ impl<'a> Writer<'a> {
     /// The record of a key that has not expired. Counts as a use of the key.
     fn look(&self, key: Key<'_>) -> Option<Record<'_>> {
         let record = self.keyspace.tables(self.db).get(key.bytes, key.at)?;
-        record.used.touch_under(&self.keyspace.rules.limits.eviction, self.now_ms);
+        record.used.touch_under(self.keyspace.limits().policy(self.db), self.now_ms);
         Some(record.as_of(Moment::of_entry(self.expiry_ms(key))))
     }
 
@@ -356,7 +356,7 @@ impl<'a> Writer<'a> {
         self.expire(key);
         self.count_frequency(key);
         let record = self.look_or_notify(key);
-        let reads = &self.keyspace.reads;
+        let reads = self.keyspace.reads.of(self.db);
         // The write of a trial is counted when it is applied.
         if self.keyspace.journal.is_none() {
             if record.is_some() { &reads.hits } else { &reads.misses }.fetch_add(1, Ordering::Relaxed);
@@ -721,7 +721,7 @@ impl<'a> Writer<'a> {
         self.keyspace.notify(self.db, from_event, key.bytes);
         self.keyspace.notify(to_db, to_event, to.bytes);
         self.copy_noted(key, to_db, to, |record| record.form);
-        let policy = self.keyspace.rules.limits.eviction;
+        let policy = *self.keyspace.limits().policy(self.db);
         if policy.counts_uses()
             && let Some(counter) = self.look(key).map(|record| record.used.frequency(&policy, self.now_ms))
         {
@@ -853,7 +853,7 @@ impl<'a> Writer<'a> {
     /// Removes all keys of all databases.
     pub fn flush_all(&mut self) {
         (0..self.keyspace.databases()).for_each(|db| self.flush_database(db));
-        self.notify("flushdb", b"");
+        self.notify("flushall", b"");
     }
 
     /// Removes the keys of the slots that `wants` accepts. The staged keys of a slot migration stay.

@@ -106,6 +106,8 @@ pub struct Command {
     pub refused_in_cluster: Option<fn(Args<'_>) -> Option<Error>>,
     /// Names the command if it reaches a database other than the given one. Needs `refused_in_cluster`.
     pub leaves_database: fn(Args<'_>, u16) -> Option<&'static str>,
+    /// The indexes of the arguments that name a database.
+    pub database_arguments: fn(Args<'_>) -> std::ops::Range<usize>,
     /// How it runs when its keys are in several slots.
     pub across: Across,
     /// The feature level that brought it. A shard of a lower level does not know it, and neither do its scripts.
@@ -268,6 +270,7 @@ impl Command {
             transaction: false,
             refused_in_cluster: None,
             leaves_database: |_, _| None,
+            database_arguments: |_| 0..0,
             across: Across::OneKey,
             level: BASE_LEVEL,
             subcommands: &[],
@@ -391,6 +394,13 @@ impl Command {
     /// Sets [`Command::leaves_database`].
     const fn leaves_database(mut self, check: fn(Args<'_>, u16) -> Option<&'static str>) -> Command {
         self.leaves_database = check;
+        self
+    }
+
+    /// Sets [`Command::database_arguments`]. `find` may rely on the command's arity.
+    #[must_use]
+    pub const fn database_arguments(mut self, find: fn(Args<'_>) -> std::ops::Range<usize>) -> Command {
+        self.database_arguments = find;
         self
     }
 

@@ -61,7 +61,12 @@ impl Effect {
 
     /// Whether the change concerns a whole database.
     pub fn is_of_database(&self) -> bool {
-        matches!(self.event, "flushdb" | "unflushdb" | "swapdb" | "moved-out")
+        matches!(self.event, "flushdb" | "flushall" | "unflushdb" | "swapdb" | "moved-out")
+    }
+
+    /// The database that the change concerns, unless it may concern several.
+    pub fn only_database(&self) -> Option<u16> {
+        (self.event == "flushdb" || !self.is_of_database()).then_some(self.db)
     }
 }
 

@@ -133,20 +133,51 @@ pub struct BigKey {
 }
 
 /// Counters of this server. They are not part of the replicated state: the effect of a command never depends on them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ReadCounters {
-    pub(crate) hits: AtomicU64,
-    pub(crate) misses: AtomicU64,
+    /// They stay with the number in SWAPDB.
+    databases: Box<[DatabaseCounters]>,
     actively_expired_keys: AtomicU64,
     expired_fields: AtomicU64,
     pub(crate) evicted_scripts: AtomicU64,
-    evicted_keys: AtomicU64,
     /// Calls of [`Keyspace::evict`].
     evictions: AtomicU64,
     /// See [`Keyspace::take_hints`].
     hints: std::sync::Mutex<Vec<u8>>,
     /// Random numbers drawn for reads.
     draws: AtomicU64,
+}
+
+/// The counters of one database.
+#[derive(Debug, Default)]
+pub(crate) struct DatabaseCounters {
+    pub(crate) hits: AtomicU64,
+    pub(crate) misses: AtomicU64,
+    evicted_keys: AtomicU64,
+}
+
+impl ReadCounters {
+    /// They also cover the databases that cluster mode adds later, so that no count starts over then.
+    pub(crate) fn new(databases: u16) -> ReadCounters {
+        ReadCounters {
+            databases: (0..databases.max(crate::DATABASES)).map(|_| DatabaseCounters::default()).collect(),
+            actively_expired_keys: AtomicU64::default(),
+            expired_fields: AtomicU64::default(),
+            evicted_scripts: AtomicU64::default(),
+            evictions: AtomicU64::default(),
+            hints: std::sync::Mutex::default(),
+            draws: AtomicU64::default(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn of(&self, db: u16) -> &DatabaseCounters {
+        &self.databases[usize::from(db)]
+    }
+
+    fn sum(&self, counter: fn(&DatabaseCounters) -> &AtomicU64) -> u64 {
+        self.databases.iter().map(|counters| counter(counters).load(Ordering::Relaxed)).sum()
+    }
 }
 
 impl Keyspace {
@@ -161,7 +192,7 @@ impl Keyspace {
             sequence: 0,
             expired_keys: 0,
             checksum: Checksum::default(),
-            reads: Arc::default(),
+            reads: Arc::new(ReadCounters::new(settings.databases)),
             hot_keys: Arc::default(),
             hash,
             rules: Rules::new(settings.hash_seed),
@@ -188,6 +219,9 @@ impl Keyspace {
 
     /// Adds empty databases until there are this many.
     pub fn grow(&mut self, databases: u16) {
+        if usize::from(databases) > self.reads.databases.len() {
+            self.reads = Arc::new(ReadCounters::new(databases));
+        }
         for db in self.databases()..databases {
             let mut database = Database::new(self.hash).with_identity(db);
             if self.rules.level.supports(Feature::WatchTombstones) {
@@ -516,11 +550,11 @@ impl Keyspace {
         Stats {
             expired_keys: self.expired_keys,
             actively_expired_keys: self.reads.actively_expired_keys.load(Ordering::Relaxed),
-            keyspace_hits: self.reads.hits.load(Ordering::Relaxed),
-            keyspace_misses: self.reads.misses.load(Ordering::Relaxed),
+            keyspace_hits: self.reads.sum(|counters| &counters.hits),
+            keyspace_misses: self.reads.sum(|counters| &counters.misses),
             expired_fields: self.reads.expired_fields.load(Ordering::Relaxed),
             evicted_scripts: self.reads.evicted_scripts.load(Ordering::Relaxed),
-            evicted_keys: self.reads.evicted_keys.load(Ordering::Relaxed),
+            evicted_keys: self.reads.sum(|counters| &counters.evicted_keys),
         }
     }
 

@@ -25,6 +25,8 @@ pub struct Tally {
     pub(crate) expiring: usize,
     pub(crate) nominal: u64,
     pub(crate) allocated: u64,
+    /// The part of `allocated` that the removal of all keys with a TTL would free.
+    pub(crate) volatile: u64,
 }
 
 /// Nominal bytes of a key, beside its name and value.
@@ -53,11 +55,13 @@ impl Tally {
         let index = if expiring || content.has_expiring_part() { INDEXED_BYTES } else { 0 };
         #[cfg(feature = "bugs")]
         let index = index + usize::from(expiring && kvorum_bugs::has(kvorum_bugs::Bug::AllocatedSizeChanged));
+        let allocated = (table::allocated(key.len(), content, expiring) + index) as u64;
         Tally {
             keys: 1,
             expiring: usize::from(expiring),
             nominal: KEY_CHARGE + (key.len() + content.size()) as u64 + deadline,
-            allocated: (table::allocated(key.len(), content, expiring) + index) as u64,
+            allocated,
+            volatile: if expiring { allocated } else { 0 },
         }
     }
 
@@ -74,8 +78,10 @@ impl Tally {
     /// The tally of a slot whose keys have this one.
     #[inline]
     pub fn with_slot(self) -> Tally {
-        let fixed = u64::from(self.keys > 0) * SLOT_BYTES + u64::from(self.expiring > 0) * SLOT_INDEX_BYTES;
-        Tally { allocated: self.allocated + fixed, ..self }
+        let table = u64::from(self.keys > 0) * SLOT_BYTES;
+        let index = u64::from(self.expiring > 0) * SLOT_INDEX_BYTES;
+        let volatile = self.volatile + index + u64::from(self.expiring == self.keys) * table;
+        Tally { allocated: self.allocated + table + index, volatile, ..self }
     }
 
     /// Replaces a part of the sum.
@@ -85,5 +91,6 @@ impl Tally {
         self.expiring = self.expiring + new.expiring - old.expiring;
         self.nominal = self.nominal + new.nominal - old.nominal;
         self.allocated = self.allocated + new.allocated - old.allocated;
+        self.volatile = self.volatile + new.volatile - old.volatile;
     }
 }

@@ -72,11 +72,11 @@ pub trait Sink {
         0
     }
     /// Checks that the client's user may run a command that a script calls. With `is_attempt`, a refusal counts as one.
-    fn permits(&mut self, _: Args<'_>, _is_attempt: bool) -> Outcome {
+    fn permits(&mut self, _db: u16, _: Args<'_>, _is_attempt: bool) -> Outcome {
         Ok(())
     }
     /// The keys that the client's user may read with this request, which finds its keys itself; `None` for all.
-    fn readable(&self, _: Args<'_>) -> Option<Readable> {
+    fn readable(&self, _db: u16, _: Args<'_>) -> Option<Readable> {
         None
     }
     /// Whether the client uses an endpoint, where commands such as KEYS cover the whole cluster.

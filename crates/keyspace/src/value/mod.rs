@@ -116,8 +116,12 @@ pub struct EncodingLimits {
     pub supervised_time: Duration,
     /// Most bytes of its memory.
     pub supervised_memory: u64,
-    /// How keys make room when the data have reached a limit.
+    /// How keys make room when the data have reached a limit, unless their database has its own policy.
     pub eviction: crate::Policy,
+    /// The policy of each database by its number; empty while all inherit.
+    pub policies: std::sync::Arc<[crate::Policy]>,
+    /// The databases that have a quota.
+    pub quotas: std::sync::Arc<[crate::Quota]>,
     /// The keys of a running import. They and their fields stay when their deadlines pass.
     pub import: Option<crate::ImportScope>,
     /// Whether clients may not write, because the cluster is demoted.
@@ -151,6 +155,8 @@ impl Default for EncodingLimits {
             supervised_time: Duration::from_secs(30),
             supervised_memory: 1 << 30,
             eviction: crate::Policy::default(),
+            policies: std::sync::Arc::default(),
+            quotas: std::sync::Arc::default(),
             import: None,
             is_demoted: false,
             clock_offset: ClockOffset(0),

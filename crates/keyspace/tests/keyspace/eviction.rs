@@ -29,7 +29,7 @@ fn free(bare: &mut Bare, bytes: u64) -> bool {
     while bare.keyspace.used_memory() > limit {
         let choice = choose(&mut evictor, bare, limit, true);
         bare.keyspace.evict(&choice.victims).unwrap();
-        if choice.is_exhausted {
+        if choice.victims.is_empty() && bare.keyspace.evictable_bytes() == 0 {
             return false;
         }
     }

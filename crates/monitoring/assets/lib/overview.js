@@ -27,7 +27,18 @@
  * @property {Replica[]} replicas
  */
 /** @typedef {{ db: number, shard: number, keys: number | null, bytes: number | null }} Database */
-/** @typedef {{ db: number, shards: number[], keys: number, bytes: number }} DatabaseSize */
+/**
+ * @typedef {object} DatabaseSize
+ * @property {number} db
+ * @property {number[]} shards
+ * @property {number} keys
+ * @property {number} bytes
+ * @property {string | null} policy
+ * @property {number | null} quota
+ * @property {number} hits
+ * @property {number} misses
+ * @property {number} evicted_keys
+ */
 /** @typedef {{ copied_bytes: number, total_bytes: number | null, bytes_per_second: number | null, remaining_ms: number | null }} Progress */
 /**
  * @typedef {object} Migration

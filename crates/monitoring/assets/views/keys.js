@@ -56,7 +56,8 @@ function searchForm(search, submit) {
     db.value = search.db
     db.hidden = numbers.size === 1
   }
-  setDatabases(1)
+  // A user who is denied this database gets no page, and still has to select another one.
+  setDatabases(16)
 
   const open = button("Open key", () => { location.hash = hashOf({ ...search, key: match.value }) })
   open.title = "Open the key with exactly this name, without scanning"

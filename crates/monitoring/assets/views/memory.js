@@ -33,6 +33,14 @@ const DATABASE_COLUMNS = [
     cell: ({ shards }) => shards.length > 5 ? `${shards.length} shards` : shards.join(", ") },
 ]
 
+/** @type {import("../lib/table.js").Column<DatabaseSize>[]} */
+const LIMIT_COLUMNS = [
+  { title: "Policy", value: ({ policy }) => policy ?? "" },
+  numberColumn("Quota per shard", ({ quota }) => quota, bytes),
+  numberColumn("Hit ratio", ({ hits, misses }) => hits + misses ? hits / (hits + misses) : null, percent),
+  numberColumn("Evicted", ({ evicted_keys }) => evicted_keys, count),
+]
+
 /**
  * @param {string} db
  * @param {string} prefix
@@ -61,8 +69,8 @@ export function mount(root) {
   /** @type {Table<DatabaseSize>} */
   const databases = new Table("Databases")
   const incomplete = h("p.risk.note", null)
-  const prefixes = h("section.half", { id: "prefixes" })
-  root.append(h("section.half", { id: "database-sizes" }, databases.element, incomplete), prefixes)
+  const prefixes = h("section", { id: "prefixes" })
+  root.append(h("section", { id: "database-sizes" }, databases.element, incomplete), prefixes)
   const showPrefixes = () => {
     const [view, query] = location.hash.split("?")
     if (view === "#memory") prefixes.replaceChildren(prefixPanel(new URLSearchParams(query).get("db") || "0"))
@@ -70,7 +78,7 @@ export function mount(root) {
   showPrefixes()
   addEventListener("hashchange", showPrefixes)
   const stop = onOverview(({ database_sizes, shards }) => {
-    databases.show([...DATABASE_COLUMNS, ...sizeColumns(database_sizes)], database_sizes)
+    databases.show([...DATABASE_COLUMNS, ...sizeColumns(database_sizes), ...LIMIT_COLUMNS], database_sizes)
     incomplete.textContent = shards.some(shard => shard.leader === null) ? "▲ Shards without a leader are not included." : ""
   })
   return () => {

@@ -334,6 +334,11 @@ impl AnswersConsole for ConsoleRpcHandler {
             let down = state.servers.iter().filter(|server| !server.up);
             Some(kvorum_node::Diagnosis {
                 problems: problems.collect::<Option<_>>()?,
+                database_sizes: state
+                    .database_sizes
+                    .iter()
+                    .filter_map(|it| serde_json::to_value(it).ok())
+                    .collect(),
                 down_servers: down.map(|server| server.id).collect(),
             })
         })

@@ -121,6 +121,7 @@ impl Console {
         let peer = self.node.config().peer_addr();
         let sizes = Vec::from_iter(reports.values().flat_map(|report| report.databases.iter().copied()));
         let pinned = Databases::of(&view.topology, &sizes);
+        let database_sizes = DatabaseSize::sum(reports.values().flat_map(|report| &report.database_sizes));
         let shares = &shares.collect();
         let capacity = Capacity {
             servers: &servers,
@@ -143,6 +144,7 @@ impl Console {
         .concat();
         let missing = self.node.shortages();
         let shortages = &[
+            crate::health::quotas::problems(&database_sizes, &servers),
             Vec::from_iter(standby::of_member(&self.node.site_state(), &peer)),
             Vec::from_iter(crate::health::old_level::problem(view.topology.level, &servers)),
             redundancy::problems(&missing, &servers, &peer),
@@ -204,7 +206,7 @@ impl Console {
             shards,
             moves: moves.chain(balance::moves(topology, &pinned, &reports)).collect(),
             databases: pinned,
-            database_sizes: DatabaseSize::sum(reports.values().flat_map(|report| &report.database_sizes)),
+            database_sizes,
             migration: None,
             migrations: Vec::new(),
             running_backups: Vec::new(),

@@ -59,11 +59,11 @@ impl Keys {
 
     /// Removes the keys that the user could not find and measure over RESP.
     pub(crate) fn restrict_to(&mut self, user: Option<&Permissions>) {
-        let may_run = |args: &[&[u8]]| user.is_some_and(|user| user.may_run(args));
+        let may_run = |db, args: &[&[u8]]| user.is_some_and(|user| user.may_run(db, args));
         let finds = |db: u16| {
-            may_run(&[b"scan", b"0"]) && (db == 0 || may_run(&[b"select", db.to_string().as_bytes()]))
+            may_run(db, &[b"scan", b"0"]) && (db == 0 || may_run(db, &[b"select", db.to_string().as_bytes()]))
         };
-        self.big.retain(|big| finds(big.db) && may_run(&[b"memory", b"usage", big.key.as_bytes()]));
+        self.big.retain(|big| finds(big.db) && may_run(big.db, &[b"memory", b"usage", big.key.as_bytes()]));
         self.hot.retain(|hot| finds(hot.db));
     }
 

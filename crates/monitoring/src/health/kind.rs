@@ -75,6 +75,10 @@ kinds! {
     OomRejections = "oom-rejections",
     /// A shard uses 90% of its limit and can evict few or no keys.
     ShardMemoryLow = "shard-memory-low",
+    /// The keys of a database that cannot be evicted exceed its quota.
+    DatabaseFull = "database-full",
+    /// The keys of a database that cannot be evicted use 90% of its quota.
+    DatabaseMemoryLow = "database-memory-low",
     /// A pinned database has most of the data of a shard that uses 75% of its limit and can evict few or no keys.
     DatabaseOutgrowing = "database-outgrowing",
     /// A shard uses 75% of `maxmemory` or of a server's memory, and can evict few or no keys.

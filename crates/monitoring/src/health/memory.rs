@@ -63,11 +63,8 @@ fn full_shards(level: Level, servers: &[ServerRow], shards: &[ShardRow]) -> Opti
     };
     let mut remedies = higher_limits(shards, servers);
     remedies.push(remedy(
-        "Or delete keys. Enable eviction only if all data is a cache:",
-        servers
-            .iter()
-            .find(|server| server.up)
-            .map(|server| config_set(server, "maxmemory-policy allkeys-lfu")),
+        "Or delete keys. If a database holds only a cache, database-maxmemory-policy can let it evict.",
+        None,
     ));
     Some(found(kind, level, format!("{title} {}", several("shard", &ids)), None, means, remedies))
 }
@@ -81,6 +78,7 @@ fn rejections(cause: OomCause, servers: &[ServerRow], shards: &[ShardRow]) -> Op
     let ids = rejecting.clone().map(|server| server.id).collect();
     let (what, means) = match cause {
         OomCause::Data => ("commands", "They needed more memory than their shard had left."),
+        OomCause::Quota => ("commands", "Their database was above its quota."),
         OomCause::Script => ("scripts", "They needed more memory than was available for scripts."),
         OomCause::Request => (
             "large requests",
@@ -99,7 +97,7 @@ fn rejections(cause: OomCause, servers: &[ServerRow], shards: &[ShardRow]) -> Op
             remedies.extend(higher_limits(shards.iter().filter(is_tight), servers));
         }
         OomCause::Script | OomCause::Clients => remedies.extend(rejecting.map(more_memory)),
-        OomCause::Request => {}
+        OomCause::Request | OomCause::Quota => {}
     }
     Some(found(
         ProblemKind::OomRejections,
@@ -192,11 +190,11 @@ fn more_memory(server: &ServerRow) -> Remedy {
     }
 }
 
-fn raised(bytes: u64) -> u64 {
+pub(super) fn raised(bytes: u64) -> u64 {
     bytes.saturating_add(bytes / 2)
 }
 
-fn config_set(server: &ServerRow, setting: &str) -> String {
+pub(super) fn config_set(server: &ServerRow, setting: &str) -> String {
     redis_cli(&server.address, &format!("CONFIG SET {setting}"))
 }
 

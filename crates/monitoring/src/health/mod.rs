@@ -21,6 +21,7 @@ pub(crate) mod placement;
 pub(crate) mod problems;
 pub(crate) mod proofs;
 pub(crate) mod quorum;
+pub(crate) mod quotas;
 pub(crate) mod redundancy;
 pub(crate) mod rejections;
 pub(crate) mod sentinel;

@@ -84,7 +84,7 @@ pub(crate) struct Report {
     pub(crate) shares: BTreeMap<u16, super::balance::Shares>,
     /// The pinned databases of the shards that it leads.
     pub(crate) databases: Vec<DatabaseStatus>,
-    /// Every database with keys, once for each shard that it leads.
+    /// Every used database, once for each shard that it leads.
     pub(crate) database_sizes: Vec<DatabaseSize>,
     /// How busy its shard threads are.
     pub(crate) thread_loads: super::growth::ThreadLoads,
@@ -214,8 +214,8 @@ pub struct Overview {
     pub shards: Vec<ShardRow>,
     /// The pinned databases, including empty ones.
     pub databases: Databases,
-    /// Every database with keys, in either mode.
-    pub(crate) database_sizes: Vec<DatabaseSize>,
+    /// Every database with keys or a quota, in either mode.
+    pub database_sizes: Vec<DatabaseSize>,
     /// Replicas and slots that move or have to move, as text.
     pub moves: Vec<String>,
     /// The progress of slot migrations; `null` when there are none.

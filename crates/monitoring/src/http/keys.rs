@@ -65,6 +65,9 @@ async fn browse(route: Route, query: &str, login: &Login, console: &Console) -> 
     if query.db >= view.topology.databases {
         return Err(QueryError::NoSuchDatabase.into());
     }
+    if !login.permissions.has_database(query.db) {
+        return Err(BrowseError::OtherDatabase(query.db));
+    }
     let mut session = UserSession::open(&console.status, login, query.db).await?;
     let json = match route {
         Route::Keys => serde_json::to_string(&key_browser::list_keys(&mut session, &view, &query).await?),
@@ -78,6 +81,7 @@ async fn browse(route: Route, query: &str, login: &Login, console: &Console) -> 
 fn status_of(error: &BrowseError) -> StatusCode {
     match error {
         BrowseError::Query(_) => StatusCode::BAD_REQUEST,
+        BrowseError::OtherDatabase(_) => StatusCode::FORBIDDEN,
         BrowseError::NoSuchKey => StatusCode::NOT_FOUND,
         BrowseError::UnknownType(_) | BrowseError::TooLarge(_) => StatusCode::UNPROCESSABLE_ENTITY,
         _ => match error.code() {

@@ -64,10 +64,10 @@ pub(super) async fn check(
     }
     let user = login.permissions;
     let has_rights = match part {
-        Part::Figures => user.may_run(&[b"info"]),
+        Part::Figures => user.may_run(0, &[b"info"]),
         Part::Names => {
-            user.may_run(&[b"client", b"list"])
-                && user.may_run(&[b"slowlog", b"get"])
+            user.may_run(0, &[b"client", b"list"])
+                && user.may_run(0, &[b"slowlog", b"get"])
                 && user.reads_all_keys()
         }
     };

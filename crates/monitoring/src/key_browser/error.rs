@@ -10,6 +10,8 @@ pub(crate) enum BrowseError {
     Query(#[from] QueryError),
     #[error("This server is not a member of a cluster.")]
     NoCluster,
+    #[error("This user cannot access database {0}. Select another database, or log in as another user.")]
+    OtherDatabase(u16),
     #[error("The key does not exist. It may have expired or been deleted.")]
     NoSuchKey,
     #[error("This server cannot show values of type {0}.")]

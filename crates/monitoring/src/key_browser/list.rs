@@ -53,7 +53,7 @@ pub(crate) async fn list_keys(
                 cursor = reply.element(0).integer().unwrap_or(0);
                 let mut names: Vec<&[u8]> = reply.element(1).elements().iter().map(Reply::bytes).collect();
                 // SCAN itself ignores key patterns, as in Redis.
-                names.retain(|name| session.login.permissions.may_read(name));
+                names.retain(|name| session.login.permissions.may_read(session.db, name));
                 count = if names.len() * SPARSE_COUNT <= COUNT * count { SPARSE_COUNT } else { COUNT };
                 keys.extend(summarize(session, &names).await?);
             }

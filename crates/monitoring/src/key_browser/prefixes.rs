@@ -42,10 +42,10 @@ struct PrefixRow {
 
 pub(crate) async fn sample_prefixes(session: &mut UserSession<'_>) -> Result<PrefixReport, BrowseError> {
     let keys = session.call(&[b"DBSIZE"]).await?.integer().unwrap_or(0);
-    let scans = keys <= MAX_KEYS as u64 && session.login.permissions.may_run(&[b"SCAN", b"0"]);
+    let scans = keys <= MAX_KEYS as u64 && session.login.permissions.may_run(session.db, &[b"SCAN", b"0"]);
     let (mut names, is_exact) = sample(session, scans).await?;
     let sampled = names.len();
-    names.retain(|name| session.login.permissions.may_read(name));
+    names.retain(|name| session.login.permissions.may_read(session.db, name));
     let commands: Vec<Vec<&[u8]>> = names.iter().map(|name| vec![&b"MEMORY"[..], b"USAGE", name]).collect();
     let sizes = session.call_permitted(&commands).await?;
     let sized = Vec::from_iter(names.iter().map(|name| &name[..]).zip(sizes.iter().map(Reply::integer)));

@@ -20,7 +20,7 @@ pub(crate) struct Login {
 pub(crate) struct UserSession<'a> {
     status: &'a ServerStatus,
     pub(super) login: &'a Login,
-    db: u16,
+    pub(super) db: u16,
     client: Client,
 }
 
@@ -63,7 +63,7 @@ impl<'a> UserSession<'a> {
         let mut replies = vec![Reply::Null; commands.len()];
         let mut pending = Vec::new();
         for (command, reply) in commands.iter().zip(&mut replies) {
-            if self.login.permissions.may_run(command) {
+            if self.login.permissions.may_run(self.db, command) {
                 self.client.queue(command);
                 pending.push(reply);
             }

@@ -1,47 +1,80 @@
-//! The size of each database, over all shards.
+//! The size, the limits and the use of each database, over all shards.
 
+use kvorum_keyspace::{DatabaseUsage, Keyspace};
 use kvorum_node::Shard;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The keys and accounted bytes of a database on some shards.
+/// A database on some shards. The counters are those of their leaders, since each loaded its replica.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct DatabaseSize {
-    db: u16,
-    shards: BTreeSet<u16>,
-    keys: u64,
-    bytes: u64,
+pub struct DatabaseSize {
+    /// Its number.
+    pub db: u16,
+    /// The shards that have its keys.
+    pub shards: BTreeSet<u16>,
+    /// Its keys.
+    pub keys: u64,
+    /// Its accounted bytes.
+    pub bytes: u64,
+    /// The name of its eviction policy; `None` from Kvorum 0.4.
+    pub policy: Option<String>,
+    /// Its limit on each shard.
+    pub quota: Option<u64>,
+    /// The bytes that its policy cannot evict, on the shard that has most of them.
+    pub most_protected_bytes: u64,
+    /// Reads that found their key.
+    pub hits: u64,
+    /// Reads that did not.
+    pub misses: u64,
+    /// Keys that were evicted.
+    pub evicted_keys: u64,
 }
 
 impl DatabaseSize {
-    /// The databases that have keys on a shard.
+    /// The part of each database on a shard.
     pub(crate) fn on(shard: &Shard) -> Vec<DatabaseSize> {
-        let used = (0..).zip(shard.contents().1).filter(|(_, totals)| totals.keys > 0);
-        let shards = BTreeSet::from([shard.id().0]);
-        used.map(|(db, it)| DatabaseSize {
-            db,
-            shards: shards.clone(),
-            keys: it.keys as u64,
-            bytes: it.bytes,
-        })
-        .collect()
+        let part = |usage: DatabaseUsage| DatabaseSize {
+            db: usage.db,
+            shards: BTreeSet::from([shard.id().0]),
+            keys: usage.keys,
+            bytes: usage.bytes,
+            policy: Some(usage.policy.name().to_owned()),
+            quota: usage.quota,
+            most_protected_bytes: usage.protected_bytes,
+            hits: usage.hits,
+            misses: usage.misses,
+            evicted_keys: usage.evicted_keys,
+        };
+        shard.with_keyspace(Keyspace::database_usage).into_iter().map(part).collect()
     }
 
-    /// Adds up the parts of each database. A shard counts once, even if two servers have led it lately.
+    /// Adds up the parts of each database that has keys or a quota. A shard counts once, even if two servers have led it lately.
     pub(crate) fn sum<'a>(parts: impl Iterator<Item = &'a DatabaseSize>) -> Vec<DatabaseSize> {
         let mut sums = BTreeMap::new();
-        for part in parts {
+        let mut counted = BTreeSet::new();
+        for part in parts.filter(|part| counted.insert((part.db, &part.shards))) {
             let sum = sums
                 .entry(part.db)
                 .or_insert_with(|| DatabaseSize { db: part.db, ..DatabaseSize::default() });
-            if sum.shards.is_disjoint(&part.shards) {
+            if part.keys > 0 {
                 sum.shards.extend(&part.shards);
-                sum.keys += part.keys;
-                sum.bytes += part.bytes;
             }
+            sum.keys += part.keys;
+            sum.bytes += part.bytes;
+            sum.policy = sum.policy.take().or_else(|| part.policy.clone());
+            sum.quota = sum.quota.or(part.quota);
+            sum.most_protected_bytes = sum.most_protected_bytes.max(part.most_protected_bytes);
+            sum.hits += part.hits;
+            sum.misses += part.misses;
+            sum.evicted_keys += part.evicted_keys;
         }
-        sums.into_values().collect()
+        sums.into_values().filter(|sum| sum.keys > 0 || sum.quota.is_some()).collect()
+    }
+
+    /// Whether it has a quota or an evicting policy.
+    pub fn is_limited(&self) -> bool {
+        self.quota.is_some() || self.policy.as_deref().is_some_and(|policy| policy != "noeviction")
     }
 }
 
@@ -56,8 +89,11 @@ mod tests {
             shards: shards.iter().copied().collect(),
             keys,
             bytes: 10 * keys,
+            hits: 2 * keys,
+            ..DatabaseSize::default()
         };
-        let parts = [size(3, &[1], 4), size(0, &[0], 1), size(0, &[1], 2), size(0, &[1], 2)];
+        let parts =
+            [size(3, &[1], 4), size(0, &[0], 1), size(0, &[1], 2), size(0, &[1], 2), size(3, &[0], 0)];
         assert_eq!(DatabaseSize::sum(parts.iter()), [size(0, &[0, 1], 3), size(3, &[1], 4)]);
     }
 }

@@ -250,6 +250,9 @@ pub struct ClusterStatus {
     /// The clients whose SELECT was rejected by a server that answers, or by its proxies. Comes with `problems`.
     #[serde(default)]
     pub rejected_selects: Vec<String>,
+    /// The size, the limits and the use of each database, in the console's JSON. Comes with `problems`.
+    #[serde(default)]
+    pub database_sizes: Vec<serde_json::Value>,
 }
 
 /// One server in a [`ClusterStatus`].

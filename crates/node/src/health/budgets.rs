@@ -3,7 +3,9 @@
 
 use crate::local::capacity::Capacity;
 use crate::local::views::Views;
-use crate::memory::budget::{EVICTION_LAG_PART, ServerMemory, ShardLimits, shard_limits, with_import_margin};
+use crate::memory::budget::{
+    EVICTION_LAG_PART, ServerMemory, ShardLimits, ShardSize, shard_limits, with_import_margin,
+};
 use crate::memory::staging;
 use crate::shard::Shard;
 use crate::shard::registry::Shards;
@@ -24,10 +26,23 @@ struct Announced {
     limit: u64,
     measured: Option<MeasuredMemory>,
     staged: Sizes,
+    /// The part of each replica that no policy may evict.
+    protected: Sizes,
     is_migrating: bool,
 }
 
 impl Announced {
+    /// A server without data.
+    fn of(limit: u64) -> Announced {
+        Announced {
+            limit,
+            measured: None,
+            staged: Sizes::new(),
+            protected: Sizes::new(),
+            is_migrating: false,
+        }
+    }
+
     /// The server, whose replicas had the sizes `there`. Those `here` are newer, if it lags or is down.
     fn server(&self, there: &Sizes, here: &Sizes) -> ServerMemory {
         let limit = staging::limit_beside(self.limit, self.staged.values().sum());
@@ -39,6 +54,16 @@ impl Announced {
         }
         server.measured = self.measured;
         server
+    }
+
+    /// The bytes of those replicas that no policy may evict. `newest` has the figures that replace the server's own.
+    /// A replica without any figure counts as protected.
+    fn protected_bytes(&self, there: &Sizes, here: &Sizes, newest: &Sizes) -> u64 {
+        let protected = there.iter().map(|(id, bytes)| {
+            let bytes = *here.get(id).unwrap_or(bytes);
+            newest.get(id).or(self.protected.get(id)).map_or(bytes, |protected| bytes.min(*protected))
+        });
+        protected.sum()
     }
 
     /// The part of the limit that is taken by the staged keys of migrations which must not evict keys.
@@ -90,7 +115,7 @@ impl Budgets {
         capacity: Arc<Capacity>,
         limit: u64,
     ) -> Budgets {
-        let own = Mutex::new(Announced { limit, measured: None, staged: Sizes::new(), is_migrating: false });
+        let own = Mutex::new(Announced::of(limit));
         Budgets { shards, views, capacity, own, others: Mutex::default() }
     }
 
@@ -102,7 +127,8 @@ impl Budgets {
         let measured =
             holdings.measured.map(|rpc::MeasuredMemory { data, capacity }| MeasuredMemory { data, capacity });
         let staged = from_wire(holdings.staged.clone());
-        let announced = Announced { limit, measured, staged, is_migrating: holdings.migrating };
+        let protected = from_wire(holdings.protected.clone());
+        let announced = Announced { limit, measured, staged, protected, is_migrating: holdings.migrating };
         others.insert(server, (announced, from_wire(holdings.shards.clone())));
     }
 
@@ -178,16 +204,17 @@ impl Budgets {
         let own = self.own.lock().clone();
         // In this order, keys that are activated meanwhile do not count twice.
         let sizes = self.shards.sizes(self.views.current().as_ref().map(|view| &view.topology.moves));
-        (Announced { staged: self.shards.staged(), ..own }, sizes)
+        (Announced { staged: self.shards.staged(), protected: self.shards.protected(), ..own }, sizes)
     }
 
     /// The announcement of this server.
     pub(crate) fn holdings(&self) -> rpc::Holdings {
-        let (Announced { limit, measured, staged, .. }, sizes) = self.here();
+        let (Announced { limit, measured, staged, protected, .. }, sizes) = self.here();
         rpc::Holdings {
             memory: Some(limit),
             shards: sizes.into_iter().map(|(id, bytes)| (id.0.into(), bytes)).collect(),
             staged: staged.into_iter().map(|(id, bytes)| (id.0.into(), bytes)).collect(),
+            protected: protected.into_iter().map(|(id, bytes)| (id.0.into(), bytes)).collect(),
             migrating: self.views.current().is_some_and(|view| !view.topology.moves.queue.is_empty()),
             measured: measured
                 .map(|MeasuredMemory { data, capacity }| rpc::MeasuredMemory { data, capacity }),
@@ -223,8 +250,18 @@ impl Budgets {
         }
         let is_importing =
             view.as_ref().is_some_and(|view| kvorum_cluster::is_importing(&view.topology.settings));
+        let leader_of = |id: ShardId| {
+            let view = view.as_ref()?;
+            let (_, leader) = view.topology.replica(view.leaders.last(id)?.replica)?;
+            announced.get(&leader.server)
+        };
+        let shard_ids = view.iter().flat_map(|view| &view.topology.shards).map(|shard| shard.id);
+        let mut protected: Sizes =
+            shard_ids.filter_map(|id| Some((id, *leader_of(id)?.0.protected.get(&id)?))).collect();
+        protected.extend(&own.protected);
         let server = |it: &Announced, there: &Sizes| {
             let mut server = it.server(there, &sizes);
+            server.protected = it.protected_bytes(there, &sizes, &protected);
             server.borrowed = view.as_ref().map_or(0, |view| it.borrowed(&view.topology));
             if is_importing {
                 server.memory = with_import_margin(server.memory);
@@ -232,11 +269,7 @@ impl Budgets {
             server
         };
         let here = server(&own, &sizes);
-        let at_leader = |id: ShardId| {
-            let view = view.as_ref()?;
-            let (_, leader) = view.topology.replica(view.leaders.last(id)?.replica)?;
-            announced.get(&leader.server)?.1.get(&id).copied()
-        };
+        let at_leader = |id: ShardId| leader_of(id)?.1.get(&id).copied();
         let others: BTreeMap<u64, ServerMemory> = announced
             .iter()
             .map(|(id, (it, there))| (id.0, server(it, &caught_up(there, at_leader))))
@@ -244,10 +277,12 @@ impl Budgets {
         for (sized_at, mark, shard) in shards {
             let status = shard.status();
             let used = sizes.get(&shard.id()).copied().unwrap_or(0);
+            let size =
+                ShardSize { used, protected: protected.get(&shard.id()).map_or(used, |it| used.min(*it)) };
             let voters =
                 status.voters.iter().filter_map(|voter| others.get(&status.members.get(voter)?.server));
             let is_short = self.capacity.is_memory_short(|| Arc::clone(&status));
-            shard.limit_memory(ShardLimits { is_short, sized_at, mark, ..shard_limits(used, &here, voters) });
+            shard.limit_memory(ShardLimits { is_short, sized_at, mark, ..shard_limits(size, &here, voters) });
         }
     }
 }
@@ -261,7 +296,7 @@ mod tests {
         let there = from_wire([(0, 2000), (1, 1000)]);
         for (bytes, limit) in [(100, 3200), (150, 3150)] {
             let staged = from_wire([(1, bytes)]);
-            let announced = Announced { limit: 3200, measured: None, staged, is_migrating: true };
+            let announced = Announced { staged, is_migrating: true, ..Announced::of(3200) };
             let server = announced.server(&there, &from_wire([(1, 1000 + bytes)]));
             assert_eq!((server.memory, server.all), (limit, 3000));
         }
@@ -276,7 +311,7 @@ mod tests {
 
     #[test]
     fn slots_that_migrated_while_a_server_was_down_count_once() {
-        let announced = Announced { limit: 160, measured: None, staged: Sizes::new(), is_migrating: false };
+        let announced = Announced::of(160);
         let there = caught_up(&from_wire([(0, 140), (1, 0)]), |id| (id.0 == 0).then_some(70));
         assert_eq!(announced.server(&there, &from_wire([(1, 70)])).all, 140);
     }

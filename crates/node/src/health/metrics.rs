@@ -53,7 +53,7 @@ pub(crate) fn report(
         let occupancy = shard.occupancy();
         out.gauge(
             "kvorum_memory_can_evict",
-            "1 if maxmemory-policy can evict at least 10% of the keys.",
+            "1 if eviction can make room for at least 10% more data in the shard.",
             &labels,
             f64::from(u8::from(occupancy.can_evict)),
         );

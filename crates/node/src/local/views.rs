@@ -3,10 +3,9 @@
 
 use crate::local::recovery_fence::RecoveryFence;
 use kvorum_cluster::{
-    BASE_LEVEL, FeatureLevel, Leaders, Liveness, MAX_MEMORY, MAX_MEMORY_POLICY, ReplicaId, ServerId, ShardId,
-    Topology, UnservedLevel, View,
+    BASE_LEVEL, FeatureLevel, Leaders, Liveness, MAX_MEMORY, ReplicaId, ServerId, ShardId, Topology,
+    UnservedLevel, View,
 };
-use kvorum_keyspace::Policy;
 use kvorum_proto::admin::TopologyNote;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -22,7 +21,7 @@ pub(crate) struct Views {
     level: AtomicU16,
     /// The same for `maxmemory`; `u64::MAX` for no limit.
     max_memory: AtomicU64,
-    /// Whether `maxmemory-policy` evicts.
+    /// Whether the policy of any database evicts.
     evicts: AtomicBool,
     pub(crate) fence: RecoveryFence,
 }
@@ -84,14 +83,14 @@ impl Views {
         if level.is_served() { Ok(()) } else { Err(UnservedLevel(level)) }
     }
 
-    /// Whether the cluster's policy evicts. A shard learns that a moment later.
+    /// Whether the policy of any database evicts. A shard learns that a moment later.
     pub(crate) fn evicts(&self) -> bool {
         self.evicts.load(Ordering::Relaxed)
     }
 
     /// Bytes that the data of a shard may take; `u64::MAX` for no limit.
     pub(crate) fn max_memory(&self) -> u64 {
-        self.max_memory.load(Ordering::Relaxed)
+        self.max_memory.load(Ordering::Acquire)
     }
 
     /// Version and checksum of the topology.
@@ -135,15 +134,15 @@ impl Views {
             state.note = Some(TopologyNote { version: topology.version, checksum: crc32c::crc32c(text) });
             state.users_note = None;
             self.level.store(topology.level, Ordering::Relaxed);
-            let policy = Policy::numbered(topology.setting(MAX_MEMORY_POLICY) as usize);
-            self.evicts.store(policy.order.is_some(), Ordering::Relaxed);
+            self.evicts.store(topology.evicts(), Ordering::Relaxed);
             let max_memory = u64::try_from(topology.setting(MAX_MEMORY)).ok().filter(|bytes| *bytes > 0);
-            self.max_memory.store(max_memory.unwrap_or(u64::MAX), Ordering::Relaxed);
             state.on_topology.iter().for_each(|take| take(&topology));
             state.leaders.follow(&topology);
             state.stopping.retain(|server| topology.server(*server).is_some());
             state.topology = Some(topology);
             self.route(&mut state);
+            // Last, so that nobody evicts for a new limit without seeing the policies that came with it.
+            self.max_memory.store(max_memory.unwrap_or(u64::MAX), Ordering::Release);
         }
     }
 

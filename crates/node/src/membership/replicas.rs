@@ -330,6 +330,7 @@ impl LocalReplicas {
         let proposer = Arc::new(Proposer {
             unshared: AtomicU32::new(0),
             evictor: parking_lot::Mutex::default(),
+            displacing_since: parking_lot::Mutex::default(),
             group: group.clone(),
             replica: Arc::clone(&replica),
             wal: self.wal.clone(),

@@ -5,7 +5,9 @@
 use super::changes::MetaChanges;
 use crate::control::{ControlError, Rejection, Unavailable};
 use crate::local::config::DOWN_AFTER;
-use kvorum_cluster::{MetaCommand, MetaRefusal, Topology, UserChanges, UsersRefusal, View};
+use kvorum_cluster::{
+    Feature, FeatureLevel, MetaCommand, MetaRefusal, StoredUser, Topology, UserChanges, UsersRefusal, View,
+};
 use kvorum_proto::admin as rpc;
 use kvorum_proto::admin::change_request::Change;
 use kvorum_replica::UsersError;
@@ -21,6 +23,9 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause before the meta group is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// A server of 0.4 would let such a user do nothing.
+const NEEDS_UPGRADE: &str = "ERR the rules db= and resetdbs need `kvorum cluster upgrade --finish`";
 
 impl MetaChanges {
     /// Changes users: all of them, or none.
@@ -78,6 +83,8 @@ impl MetaChanges {
             group.read_index().await.map_err(Unavailable::MetaRead)?;
         }
         let changes_nothing = changes.is_empty();
+        let confines =
+            changes.values().filter_map(|change| change.to.as_ref()).any(StoredUser::names_databases);
         let command = MetaCommand::SetUsers { changes };
         // One at a time, so that the topology after an entry shows the outcome of that entry.
         let _alone = self.alone.lock().await;
@@ -90,6 +97,9 @@ impl MetaChanges {
             && !changes_nothing
         {
             return Ok(rpc::ChangeReply { refused: format!("LOADING {unserved}"), ..reply(&before) });
+        }
+        if confines && !before.level.supports(Feature::ConfinedUsers) {
+            return Ok(rpc::ChangeReply { refused: NEEDS_UPGRADE.to_owned(), ..reply(&before) });
         }
         match command.applied_to(&before) {
             Err(MetaRefusal::Users(UsersRefusal::Outdated)) => {

@@ -291,6 +291,7 @@ impl Admin for AdminService {
                 server.up &= !diagnosis.down_servers.contains(&server.id);
             }
             status.problems = Some(diagnosis.problems);
+            status.database_sizes = diagnosis.database_sizes;
         }
         let json = serde_json::to_string(&status).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(rpc::StatusReply { json }))

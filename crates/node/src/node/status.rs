@@ -214,6 +214,7 @@ pub(super) async fn cluster_status(node: &Node, connector: Connector) -> Result<
         upgrade: upgrade_notice(topology, build_of),
         problems: None,
         rejected_selects: Vec::new(),
+        database_sizes: Vec::new(),
     })
 }
 

@@ -14,6 +14,8 @@ use std::time::Duration;
 pub struct Diagnosis {
     /// The problems, as the console shows them.
     pub problems: Vec<serde_json::Value>,
+    /// The size, the limits and the use of each database, as the console shows them.
+    pub database_sizes: Vec<serde_json::Value>,
     /// The servers that these problems treat as down. The topology learns of a failure later.
     pub down_servers: Vec<u64>,
 }

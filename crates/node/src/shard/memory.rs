@@ -1,11 +1,12 @@
 //! The memory of one replica: the size of its data, their limits, and whether eviction keeps them there.
 //!
-//! While the policy has keys to evict, no write is refused for `maxmemory`: its entry, or the next one, makes room.
+//! While the *protected* data, which no policy may evict, are within their limits, no write is refused for `maxmemory` or
+//! `server-memory`: its entry, the next one, or another shard of the server makes room.
 
 use crate::memory::budget::{ShardLimits, with_import_margin};
 use crate::memory::staging::{Ended, Handovers};
 use kvorum_cluster::ShardMachine;
-use kvorum_keyspace::{Budget, Order};
+use kvorum_keyspace::Budget;
 use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicU16, AtomicU64,
@@ -23,7 +24,7 @@ pub struct Occupancy {
     pub limit: Option<u64>,
     /// The limit if all shards of its servers grow together. With eviction it equals `limit`.
     pub share: Option<u64>,
-    /// Whether the policy may evict at least a tenth of the keys.
+    /// Whether eviction, also in other shards of its servers, can make room for a tenth of its data.
     pub can_evict: bool,
     /// Whether it rejects commands that may grow the data, for a limit or because its servers are out of memory.
     pub is_full: bool,
@@ -39,8 +40,10 @@ pub(crate) struct Size {
     expected: u64,
     bytes: u64,
     keys: u64,
-    evictable: u64,
-    order: Option<Order>,
+    protected: u64,
+    evicts: bool,
+    counts_uses: bool,
+    is_over_quota: bool,
     is_importing: bool,
     level: u16,
     ended: Option<Ended>,
@@ -49,15 +52,16 @@ pub(crate) struct Size {
 impl Size {
     pub(crate) fn of(machine: &ShardMachine) -> Size {
         let keyspace = machine.keyspace();
-        let (keys, evictable) = keyspace.evictable();
-        let order = keyspace.limits().eviction.order;
+        let bytes = keyspace.used_memory();
         Size {
             staged: machine.staged_memory_bytes(),
             expected: machine.epochs().staged().map_or(0, kvorum_cluster::Staged::growth_bytes),
-            bytes: keyspace.used_memory(),
-            keys: keys as u64,
-            evictable: evictable as u64,
-            order,
+            bytes,
+            keys: keyspace.key_count() as u64,
+            protected: bytes.saturating_sub(keyspace.evictable_bytes()),
+            evicts: keyspace.limits().evicts(),
+            counts_uses: keyspace.limits().counts_uses(),
+            is_over_quota: keyspace.must_evict_for_quota(),
             is_importing: keyspace.limits().import.is_some(),
             level: machine.level(),
             ended: machine.last_move().map(Ended::of),
@@ -74,15 +78,17 @@ pub(crate) struct Memory {
     expected: AtomicU64,
     bytes: AtomicU64,
     keys: AtomicU64,
-    evictable: AtomicU64,
+    protected: AtomicU64,
     evicts: AtomicBool,
     is_importing: AtomicBool,
     counts_uses: AtomicBool,
-    /// The last choice of victims found too few.
-    is_exhausted: AtomicBool,
+    is_over_quota: AtomicBool,
     ceiling: AtomicU64,
     room: AtomicU64,
     cache: AtomicU64,
+    protected_limit: AtomicU64,
+    /// See [`ShardLimits::unaided`]. It does not rise while a server is overfull.
+    unaided: AtomicU64,
     lag: AtomicU64,
     even: AtomicU64,
     large: AtomicU64,
@@ -132,16 +138,20 @@ impl Memory {
         });
         self.expected.store(size.expected, Relaxed);
         self.keys.store(size.keys, Relaxed);
-        self.evictable.store(size.evictable, Relaxed);
+        self.protected.store(size.protected, Relaxed);
+        self.is_over_quota.store(size.is_over_quota, Relaxed);
         self.is_importing.store(size.is_importing, Relaxed);
-        self.evicts.store(size.order.is_some(), Relaxed);
-        self.counts_uses.store(size.order == Some(Order::Lfu), Relaxed);
+        self.evicts.store(size.evicts, Relaxed);
+        self.counts_uses.store(size.counts_uses, Relaxed);
     }
 
     pub(crate) fn allow(&self, allowed: ShardLimits) {
         self.ceiling.store(allowed.ceiling, Relaxed);
         self.room.store(allowed.room, Relaxed);
         self.cache.store(allowed.cache, Relaxed);
+        self.protected_limit.store(allowed.protected, Relaxed);
+        let most = if allowed.is_over || allowed.is_short { self.left(&self.unaided) } else { u64::MAX };
+        self.unaided.store(allowed.unaided.min(most), Relaxed);
         self.lag.store(allowed.lag, Relaxed);
         self.even.store(allowed.even, Relaxed);
         self.large.store(allowed.large, Relaxed);
@@ -158,6 +168,11 @@ impl Memory {
 
     pub(crate) fn staged(&self) -> u64 {
         self.staged.load(Relaxed)
+    }
+
+    /// The part of the data that no policy may evict.
+    pub(crate) fn protected_bytes(&self) -> u64 {
+        self.protected.load(Relaxed)
     }
 
     /// The data, and what a cross-slot request is about to add to them.
@@ -179,7 +194,7 @@ impl Memory {
     /// Whether there is memory for a large write, while other ones are about to add `other_bytes` to the server.
     pub(crate) fn admits_large(&self, bytes: u64, other_bytes: u64) -> bool {
         let is_modest = bytes <= self.large.load(Relaxed);
-        let has_victims = self.evictable.load(Relaxed) > 0 || self.keys.load(Relaxed) == 0;
+        let has_victims = self.protected_bytes() + bytes <= self.protected_limit();
         if is_modest && self.lag() > 0 && has_victims && bytes <= self.cache().max(self.even.load(Relaxed)) {
             return true;
         }
@@ -197,7 +212,22 @@ impl Memory {
 
     /// How far the data may exceed its limits now, because eviction will bring it back.
     fn lag(&self) -> u64 {
-        if self.evicts() && !self.is_exhausted.load(Relaxed) { self.lag.load(Relaxed) } else { 0 }
+        if self.evicts() && !self.is_exhausted(u64::MAX) { self.lag.load(Relaxed) } else { 0 }
+    }
+
+    /// Whether the data would stay above a limit even without any evictable key.
+    fn is_exhausted(&self, max_memory: u64) -> bool {
+        self.protected_bytes() >= max_memory.min(self.protected_limit())
+    }
+
+    fn protected_limit(&self) -> u64 {
+        self.left(&self.protected_limit)
+    }
+
+    /// Whether the protected data have grown faster than the caches of other shards have shrunk.
+    pub(crate) fn awaits_other_shards(&self) -> bool {
+        let lag = self.lag();
+        lag > 0 && self.protected_bytes() > self.left(&self.unaided).saturating_add(lag / 2)
     }
 
     /// Whether the shard answers a shortage of memory by eviction, so that it need not reject writes.
@@ -231,7 +261,7 @@ impl Memory {
         limit.load(Relaxed).saturating_add(arrived + arriving)
     }
 
-    /// Whether the applied policy is another than `noeviction`.
+    /// Whether the applied policy of any database is another than `noeviction`.
     pub(crate) fn evicts(&self) -> bool {
         self.evicts.load(Relaxed)
     }
@@ -240,8 +270,9 @@ impl Memory {
         self.counts_uses.load(Relaxed)
     }
 
-    pub(crate) fn set_exhausted(&self, is_exhausted: bool) {
-        self.is_exhausted.store(is_exhausted, Relaxed);
+    /// Whether a database has to evict keys for its quota.
+    pub(crate) fn is_over_quota(&self) -> bool {
+        self.is_over_quota.load(Relaxed)
     }
 
     /// The size above which keys are evicted; `None` with `noeviction`.
@@ -259,7 +290,7 @@ impl Memory {
         let lag = self.lag.load(Relaxed);
         // Writes wait while eviction is behind, so the data cannot creep upwards with these limits.
         let lagging = |limit: u64| limit.max(self.bytes()).saturating_add(lag + self.uploading.load(Relaxed));
-        match (self.evicts(), self.is_exhausted.load(Relaxed)) {
+        match (self.evicts(), self.is_exhausted(max_memory)) {
             (false, _) if self.is_importing.load(Relaxed) => {
                 Budget { max_memory: with_import_margin(max_memory), ..budget }
             }
@@ -279,12 +310,15 @@ impl Memory {
         let limit = |by_server: u64| {
             Some(evicts_at.unwrap_or(max_memory.min(by_server))).filter(|limit| *limit < u64::MAX)
         };
+        // Both include the free memory, so their difference is what eviction can add to it.
+        let with_eviction = max_memory.min(self.protected_limit()).saturating_sub(self.protected_bytes());
+        let without_eviction = max_memory.min(self.left(&self.unaided)).saturating_sub(bytes);
         Occupancy {
             keys,
             bytes,
             limit: limit(budget.ceiling),
             share: limit(budget.room),
-            can_evict: evicts_at.is_some() && self.evictable.load(Relaxed) * 10 >= keys,
+            can_evict: evicts_at.is_some() && with_eviction.saturating_sub(without_eviction) >= bytes / 10,
             is_full: bytes > budget.max_memory.min(budget.ceiling)
                 || self.is_short.load(Relaxed) && !self.evicts_when_short(),
             limited_by_maxmemory: limit(budget.ceiling) == Some(max_memory),
@@ -300,6 +334,8 @@ mod tests {
         ceiling: 1000,
         room: 1000,
         cache: 1000,
+        protected: 1000,
+        unaided: 1000,
         lag: 100,
         sized_at: 3,
         ..ShardLimits::UNLIMITED
@@ -309,8 +345,10 @@ mod tests {
         expected: 0,
         bytes: 1500,
         keys: 1,
-        evictable: 1,
-        order: Some(Order::Lru),
+        protected: 0,
+        evicts: true,
+        counts_uses: false,
+        is_over_quota: false,
         is_importing: false,
         level: 3,
         ended: None,
@@ -334,14 +372,29 @@ mod tests {
         memory.allow(ShardLimits { is_short: true, ..FULL });
         memory.record(CACHE);
         assert!(memory.is_eviction_behind() && !memory.occupancy(u64::MAX).is_full);
-        memory.set_exhausted(true);
+        memory.record(Size { protected: 1500, ..CACHE });
         assert!(!memory.is_eviction_behind() && memory.occupancy(u64::MAX).is_full);
+    }
+
+    #[test]
+    fn protected_data_wait_while_other_shards_leave_the_server_overfull() {
+        let memory = Memory::new();
+        let grow_to = |bytes, is_over| {
+            memory.record(Size { bytes, protected: bytes, ..CACHE });
+            let waits = memory.awaits_other_shards();
+            memory.allow(ShardLimits { protected: 5000, unaided: bytes, is_over, ..FULL });
+            waits
+        };
+        assert!(!grow_to(1000, false) && !grow_to(1040, false) && !grow_to(1080, true));
+        assert!(grow_to(1120, true) && memory.awaits_other_shards(), "the growth since 1040 counts");
+        assert!(memory.budget(u64::MAX).ceiling > 1120 && memory.occupancy(u64::MAX).can_evict);
+        assert!(grow_to(1120, false) && !memory.awaits_other_shards());
     }
 
     #[test]
     fn a_shortage_below_the_limit_counts_as_full() {
         let memory = Memory::new();
-        memory.record(Size { bytes: 10, order: None, ..CACHE });
+        memory.record(Size { bytes: 10, evicts: false, ..CACHE });
         for is_short in [true, false] {
             memory.allow(ShardLimits { is_short, ..FULL });
             assert_eq!(memory.occupancy(u64::MAX).is_full, is_short);
@@ -360,21 +413,11 @@ mod tests {
     fn eviction_may_lag_only_by_the_room_below_the_ceiling() {
         let memory = Memory::new();
         memory.allow(ShardLimits { ceiling: 1000, room: 1000, cache: 800, ..ShardLimits::UNLIMITED });
-        let size = Size {
-            staged: 50,
-            expected: 0,
-            bytes: 800,
-            keys: 1,
-            evictable: 1,
-            order: Some(Order::Lfu),
-            is_importing: false,
-            level: 0,
-            ended: None,
-        };
+        let size = Size { staged: 50, bytes: 800, level: 0, ..CACHE };
         memory.record(size);
         assert!(memory.tolerates_eviction_lag(200));
         assert!(!memory.tolerates_eviction_lag(201));
-        memory.record(Size { order: None, ..size });
+        memory.record(Size { evicts: false, ..size });
         assert!(memory.tolerates_eviction_lag(201), "nothing is evicted");
     }
 
@@ -394,7 +437,7 @@ mod tests {
         let memory = Memory::new();
         memory.allow(ShardLimits { large: 100, ..FULL });
         for (bytes, largest) in [(950, 50), (900, 100), (600, 200)] {
-            memory.record(Size { bytes, order: None, ..CACHE });
+            memory.record(Size { bytes, evicts: false, ..CACHE });
             assert!(memory.admits_large(largest, 0));
             assert!(!memory.admits_large(largest + 1, 0) && !memory.admits_large(largest, 1));
         }

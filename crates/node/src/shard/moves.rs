@@ -21,18 +21,10 @@ impl Shard {
     /// The load of each of these slots. Commands count since the replica was loaded.
     pub fn loads(&self, slots: &SlotSet) -> Vec<Load> {
         self.0.replica.with(|machine| {
-            let policy = machine.keyspace().limits().eviction;
             let load = |slot: Slot| {
                 let totals = machine.keyspace().totals_of([slot].into_iter());
-                let evictable = match policy.order {
-                    None => 0,
-                    Some(_) if policy.is_volatile && totals.expiring < totals.keys => {
-                        totals.bytes / totals.keys as u64 * totals.expiring as u64
-                    }
-                    Some(_) => totals.bytes,
-                };
                 Load {
-                    evictable,
+                    evictable: machine.keyspace().evictable_bytes_of(slot),
                     slots: 1,
                     keys: totals.keys as u64,
                     bytes: totals.bytes,

@@ -61,6 +61,11 @@ impl Shards {
         sizes.into_iter().map(|(id, (_, bytes))| (id, bytes)).collect()
     }
 
+    /// Bytes of each replica that no policy may evict.
+    pub(crate) fn protected(&self) -> BTreeMap<ShardId, u64> {
+        self.open.borrow().iter().map(|(id, shard)| (*id, shard.0.replica.memory.protected_bytes())).collect()
+    }
+
     /// Bytes of the staged keys of each replica that has any.
     pub(crate) fn staged(&self) -> BTreeMap<ShardId, u64> {
         let open = self.open.borrow();

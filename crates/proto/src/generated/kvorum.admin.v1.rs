@@ -331,6 +331,9 @@ pub struct Holdings {
     /// The sender's topology has slot migrations.
     #[prost(bool, tag = "6")]
     pub migrating: bool,
+    /// The part of each replica that no policy may evict. Kvorum 0.4 omits it.
+    #[prost(map = "uint32, uint64", tag = "7")]
+    pub protected: ::std::collections::HashMap<u32, u64>,
 }
 /// The accounted bytes on a server at its last measurement, and how many it could hold then.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -23,7 +23,9 @@ pub(super) fn open_listener(args: &Args) -> Result<Option<TcpListener>, StartErr
     if args.flags.has("port", &variable) {
         return Ok(None);
     }
-    let address = SocketAddr::new(ProxyConfig::client_settings(&variable, &args.flags)?.bind, 0);
+    // The default port stays closed, so it must not count as a conflict with the other ports.
+    let without_others = args.flags.clone().with("http-port", Some(0)).with("sentinel-port", Some(0));
+    let address = SocketAddr::new(ProxyConfig::client_settings(&variable, &without_others)?.bind, 0);
     let opened = net::listen(address, BACKLOG);
     opened.map(Some).map_err(|error| StartError::Port("bind", PortError::new(address, error)))
 }
@@ -75,15 +77,17 @@ impl Parent {
         Ok(Parent { is_gone })
     }
 
-    /// Waits until the proxy has to stop. A signal to the process group reaches the application too, which still needs
-    /// the proxy to finish its requests. So Ctrl-C does not count, and no signal does if the parent would only start
-    /// another proxy.
+    /// Waits until the proxy has to stop.
     pub(super) async fn dismisses(self, signals: &mut StopSignals, is_supervised: bool) {
-        let terminated =
-            async { while signals.received().await == StopSignal::Interrupt || is_supervised {} };
         tokio::select! {
             _ = self.is_gone => {}
-            () = terminated => {}
+            () = termination(signals, is_supervised) => {}
         }
     }
+}
+
+/// Waits for a signal that counts. A signal to the process group reaches the application too, which still needs the proxy
+/// to finish its requests. So Ctrl-C does not count, and no signal does if the parent would only start another proxy.
+pub(super) async fn termination(signals: &mut StopSignals, is_supervised: bool) {
+    while signals.received().await == StopSignal::Interrupt || is_supervised {}
 }

@@ -119,9 +119,16 @@ async fn serve(
         signals.received().await;
     }
     info!("stopping");
+    let hurried = async {
+        if args.child {
+            child::termination(&mut signals, args.shared_listener).await;
+        } else {
+            signals.received().await;
+        }
+    };
     tokio::select! {
         () = proxy.close() => {}
-        _ = signals.received() => warn!("received a second signal; exiting immediately"),
+        () = hurried => warn!("received a signal while stopping; exiting immediately"),
     }
     Ok(())
 }

@@ -49,8 +49,12 @@ impl Shared {
         let running = account.monitors.lock().upgrade();
         let feed = match running {
             Some(feed) => {
-                self.forward(client, &check_request(RunContext::Request, &[b"MONITOR"]), Purpose::Check)
-                    .await?;
+                self.forward(
+                    client,
+                    &check_request(RunContext::Request, None, &[b"MONITOR"]),
+                    Purpose::Check,
+                )
+                .await?;
                 feed
             }
             None => account.start_monitor(client).await?,

@@ -151,7 +151,7 @@ impl Relay for ProxyRole {
             return Box::pin(std::future::ready(()));
         }
         let context = if session.multi.is_some() { RunContext::Transaction } else { RunContext::Request };
-        self.upstream.recheck(&self.client, args, context)
+        self.upstream.recheck(&self.client, session.next_db(), args, context)
     }
 
     fn involves_server(&self, session: &Session, command: &Command) -> bool {
@@ -230,7 +230,7 @@ fn is_denied(session: &Session, port: &Port, args: Args<'_>) -> bool {
     let check = |user: &Arc<acl::User>| {
         let top = lookup(args[0])?;
         top.resolve(args).ok()?.check_arity(args).ok()?;
-        user.check(acl::named(top, args), args).err()
+        user.check(acl::named(top, args), session.next_db(), args).err()
     };
     session.client.if_restricted(check).flatten().is_some() && !session.lacks_password(port)
 }

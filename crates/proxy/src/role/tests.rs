@@ -35,7 +35,7 @@ impl Upstream for Discovered {
         Box::pin(pending())
     }
 
-    fn recheck<'a>(&'a self, _: &'a Peer, _: Args<'a>, _: RunContext) -> BoxFuture<'a, ()> {
+    fn recheck<'a>(&'a self, _: &'a Peer, _: u16, _: Args<'a>, _: RunContext) -> BoxFuture<'a, ()> {
         Box::pin(pending())
     }
 

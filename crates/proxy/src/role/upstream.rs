@@ -23,7 +23,13 @@ pub(crate) trait Upstream: Send + Sync {
     ) -> BoxFuture<'a, Result<bool, Error>>;
 
     /// Reports a request that the client's rules deny to a server's ACL LOG, and refreshes those rules.
-    fn recheck<'a>(&'a self, client: &'a Client, args: Args<'a>, context: RunContext) -> BoxFuture<'a, ()>;
+    fn recheck<'a>(
+        &'a self,
+        client: &'a Client,
+        db: u16,
+        args: Args<'a>,
+        context: RunContext,
+    ) -> BoxFuture<'a, ()>;
 
     /// Tells a server, in the background, about a client that needs attention.
     fn report(&self, client: &Arc<Client>, notice: Notice, description: &[u8]);

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use kvorum_monitoring::DatabaseSize;
 use kvorum_node::Databases;
 
 /// Writes to standard output. Unlike `print!`, it returns an error if the pipe is closed.
@@ -31,18 +32,40 @@ pub(super) fn columns(text: &mut String, headings: &[&str], rows: Vec<Vec<String
     }
 }
 
-/// Formats the pinned databases that may have keys as a table after an empty line, if there are any.
-pub(super) fn databases(text: &mut String, databases: &Databases) {
-    let rows = databases.used().map(|it| {
+/// Appends a table of all databases if one of them has a quota or evicts, and otherwise of the used pinned ones.
+pub(super) fn databases(text: &mut String, pinned: &Databases, sizes: &[DatabaseSize]) {
+    let size = |bytes: Option<u64>| bytes.map_or("-".to_owned(), kvorum_progress::bytes);
+    if sizes.iter().any(DatabaseSize::is_limited) {
+        let headings =
+            ["database", "shards", "keys", "data", "policy", "quota per shard", "hit ratio", "evicted"];
+        let rows = sizes.iter().map(|it| {
+            let shards = it.shards.iter().map(u16::to_string).collect::<Vec<_>>().join(",");
+            let hit_permille = (1000 * it.hits).checked_div(it.hits + it.misses);
+            vec![
+                it.db.to_string(),
+                if shards.is_empty() { "-".to_owned() } else { shards },
+                it.keys.to_string(),
+                size(Some(it.bytes)),
+                it.policy.clone().unwrap_or_else(|| "-".to_owned()),
+                size(it.quota),
+                hit_permille.map_or("-".to_owned(), |permille| format!("{:.1}%", permille as f64 / 10.0)),
+                it.evicted_keys.to_string(),
+            ]
+        });
+        return further_table(text, &headings, rows.collect());
+    }
+    let rows = pinned.used().map(|it| {
         let keys = it.keys.map_or("-".to_owned(), |keys| keys.to_string());
-        let size = it.bytes.map_or("-".to_owned(), kvorum_progress::bytes);
-        vec![it.db.to_string(), it.shard.to_string(), keys, size]
+        vec![it.db.to_string(), it.shard.to_string(), keys, size(it.bytes)]
     });
-    let rows: Vec<_> = rows.collect();
+    further_table(text, &["database", "shard", "keys", "data"], rows.collect());
+}
+
+fn further_table(text: &mut String, headings: &[&str], rows: Vec<Vec<String>>) {
     if !rows.is_empty() {
         text.truncate(text.trim_end().len());
         text.push_str("\n\n");
-        columns(text, &["database", "shard", "keys", "data"], rows);
+        columns(text, headings, rows);
     }
 }
 

@@ -114,6 +114,8 @@ impl Capacity {
             });
             capacity.has_import_margin = level.is_some();
             capacity.evicts |= info.text("maxmemory_policy").is_some_and(|policy| policy != "noeviction");
+            // Other databases than 0 may have other policies.
+            capacity.evicts |= info.text("maxmemory_evicts") == Some("1");
             capacity.evicted_keys += info.number::<u64>("evicted_keys").unwrap_or(0);
         }
         Ok(capacity)

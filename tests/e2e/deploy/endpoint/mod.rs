@@ -3,6 +3,7 @@
 //! This module is the fixture. Tests use [`kvorum_testkit::Connection`], which never retries, reconnects or follows a redirect.
 
 mod caches;
+mod confined_users;
 mod connections;
 mod cross_slot;
 mod databases;

@@ -508,6 +508,20 @@ async fn sessions_and_usage_counters_are_right_on_a_cluster() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_shared_cluster_example_keeps_its_sessions_and_counters() -> Result<()> {
+    let cluster =
+        Cluster::start(Shape { servers: 1, durability: "none", leader_ports: true, ..Shape::default() })
+            .await?;
+    let url = format!("redis://{}", cluster.leader_port(1));
+    let mut example =
+        Program::python("shared cluster", &["examples/shared-cluster/shared_cluster.py", "--url"], &[url])?;
+    let entries = example.says("cache entries: ").await?;
+    ensure!(!entries.contains("10000 of"), "{entries}");
+    assert_eq!(example.ends().await?, "sessions: 300 of 300, counters: 300 of 300");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cached_entities_are_current_while_others_are_evicted() -> Result<()> {
     let settings = ["maxmemory = \"150kb\"", "maxmemory-policy = \"allkeys-lfu\""].map(str::to_owned).into();
     let mut cluster =

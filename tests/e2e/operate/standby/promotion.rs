@@ -30,6 +30,7 @@ pub(super) async fn await_reply(site: &Cluster, lines: &str, part: &str) -> Resu
 async fn a_demotion_stops_every_write_until_it_is_undone_or_final() -> Result<()> {
     let archive = tempfile::tempdir()?;
     let [mut primary, mut standby] = start_sites(archive.path(), [1, 1]).await?;
+    say(&primary, "CONFIG SET database-maxmemory-policy 3=allkeys-lru database-maxmemory 3=1mb").await?;
     say(&primary, "SET a 1; SET b 1; SELECT 3; SET a 3").await?;
     catch_up(&primary, &mut standby).await?;
     let mut blocked = primary.connect_endpoint(1).await?;
@@ -65,6 +66,11 @@ async fn a_demotion_stops_every_write_until_it_is_undone_or_final() -> Result<()
     assert!(say(&primary, "SET a 6").await?.contains("READONLY"));
     assert_eq!(say(&standby, "INCR a").await?, "(integer) 6");
     assert_eq!(say(&standby, "SELECT 3; INCR a").await?, "(integer) 4");
+    let info = say(&standby, "SELECT 3; INFO memory").await?;
+    assert!(
+        info.contains("maxmemory_policy:allkeys-lru") && info.contains("database_maxmemory:1048576"),
+        "{info}"
+    );
 
     wait::until("the new cluster has an archive", async || operate(&standby, "demote")).await?;
     assert_fails(ask(&standby, "promote"), "promote the other site");

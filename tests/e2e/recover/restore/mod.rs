@@ -1,7 +1,7 @@
 //! Restores of unusual states, the choice between clusters, and the setting `restore-from`.
 
 mod cross_slot;
-pub(super) mod pinned;
+pub(crate) mod pinned;
 
 use std::path::Path;
 

@@ -8,6 +8,7 @@ pub(crate) mod cross_slot;
 mod faults;
 mod history;
 pub(crate) mod messages;
+pub(crate) mod protection;
 pub(crate) mod stalls;
 mod wires;
 mod workload;

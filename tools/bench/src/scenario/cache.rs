@@ -160,7 +160,21 @@ async fn density(args: &Args) -> Result<f64> {
     Ok(bytes[0] / bytes[1])
 }
 
-/// Compares Redis with a replica, Kvorum with as many keys, and Kvorum with as much resident memory.
+/// Adds protected sessions of the cache's size in database 1, and raises the limit by their bytes.
+async fn add_sessions(load: &Load, connection: &mut Connection) -> Result<()> {
+    let setting = "CONFIG SET database-maxmemory-policy 1=noeviction";
+    connection.expect(&format!("{setting}; SELECT 1 => OK")).await?;
+    let limit = info_fields(&connection.run("INFO memory").await?)["maxmemory"].parse::<u64>()?;
+    connection.expect("CONFIG SET maxmemory 0 => OK").await?;
+    let names: Vec<String> = (0..ROOM).map(|n| format!("session:{n:07}")).collect();
+    for names in names.chunks(PIPELINE) {
+        load.store(connection, names.iter()).await?;
+    }
+    let bytes = info_fields(&connection.run("INFO memory").await?)["used_memory_dataset"].parse::<u64>()?;
+    connection.expect(&format!("CONFIG SET maxmemory {}; SELECT 0 => OK", limit + bytes)).await
+}
+
+/// Compares Redis with a replica, and Kvorum with as many keys, with as much resident memory, and beside sessions.
 async fn hit_rates(args: &Args, (policy, more_keys): (&str, f64), table: &mut Table) -> Result<()> {
     let (program, mut load) = (args.program.get()?, Load::new());
     let mut master = Redis::start(&["--repl-diskless-sync-delay", "0"])?;
@@ -171,22 +185,26 @@ async fn hit_rates(args: &Args, (policy, more_keys): (&str, f64), table: &mut Ta
     };
     let mut ours = Cluster::start_program(&program, shape()).await?;
     let alone = Cluster::start_program(&program, Shape::standalone(1, "none")).await?;
+    let shared = Cluster::start_program(&program, Shape::standalone(1, "none")).await?;
     let leader = ours.server_of(&ours.leader(0).await?);
     let mut connections = vec![
         Connection::open(&master.addr()).await?,
         ours.connect(leader, 0).await?,
         alone.connect(1, 0).await?,
+        shared.connect(1, 0).await?,
     ];
     let setting = load.limit(&mut connections[0], ROOM, (policy, "used_memory")).await?;
     let mut promoted = Connection::open(&replica.addr()).await?;
     promoted.call(&words(&setting)).await?;
-    for (n, keys) in [(1, ROOM), (2, (ROOM as f64 * more_keys) as usize)] {
+    for (n, keys) in [(1, ROOM), (2, (ROOM as f64 * more_keys) as usize), (3, ROOM)] {
         load.limit(&mut connections[n], keys, (policy, "used_memory_dataset")).await?;
     }
+    add_sessions(&load, &mut connections[3]).await?;
     load.run(&mut connections, Duration::from_secs(args.warm_seconds)).await?;
     let steady = load.run(&mut connections, WINDOW).await?;
     let mut rows = Vec::new();
-    for (n, name) in ["Redis", "Kvorum, as many keys", "Kvorum, as much resident memory"].iter().enumerate() {
+    let names = ["Redis", "Kvorum, as many keys", "Kvorum, as much resident memory", "Kvorum, as many keys beside sessions"];
+    for (n, name) in names.iter().enumerate() {
         let keys = connections[n].call(&["DBSIZE"]).await?.integer().context("a number")?;
         rows.push([format!("{policy}: {name}"), keys.to_string(), format!("{:.1}", steady[n])]);
     }

@@ -484,6 +484,19 @@ pub(super) const SUITES: &[Suite] = &[
         &[MEMORY],
     ),
     suite(
+        "reference::database_limits",
+        Exclusive,
+        GateExcept(15, &["under_a_cgroup_limit", "sessions_outlive"]),
+        130,
+        &[],
+        &[
+            MEMORY,
+            MONITORING,
+            "tests/e2e/reference/eviction.rs tests/e2e/operate/backup.rs tests/e2e/operate/reshard/mod.rs",
+            "tests/e2e/recover/restore/pinned.rs",
+        ],
+    ),
+    suite(
         "reference::defrag",
         Exclusive,
         GateExcept(10, &["value_sizes_shift"]),
@@ -535,6 +548,7 @@ pub(super) const DEMANDING_TESTS: &[(&str, &[Tool])] = &[
     ("endpoint::proxy::child::another_user", &[Root]),
     ("eviction::three_times_the_limit", &[Root]),
     ("console_keys::a_remote_client", &[Root, Firewall]),
+    ("database_limits::under_a_cgroup_limit", &[Root]),
     ("defrag::value_sizes_shift", &[Root]),
     ("eviction::a_changed_cgroup_limit", &[Root]),
     ("health::faults_that_need_root", &[Root, Firewall]),

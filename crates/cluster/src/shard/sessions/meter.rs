@@ -100,8 +100,8 @@ impl Sink for MeteredSink<'_> {
         author(&) -> u64;
         place_messages(&mut, effects: usize) -> ();
         receivers(&, channel: &[u8], sharded: bool) -> usize;
-        permits(&mut, args: Args<'_>, is_attempt: bool) -> Outcome;
-        readable(&, args: Args<'_>) -> Option<Readable>;
+        permits(&mut, db: u16, args: Args<'_>, is_attempt: bool) -> Outcome;
+        readable(&, db: u16, args: Args<'_>) -> Option<Readable>;
         expects_all_shards(&) -> bool;
         crosses_slots(&) -> bool;
         script_slots(&) -> ScriptSlots;

@@ -40,7 +40,8 @@ impl Author {
     /// Checks the request against a version of the client's user; `None` if it is deleted.
     pub(super) fn check_user(&self, user: Option<&Arc<User>>) -> Outcome {
         let args: ArgVec<'_> = self.args.iter().map(Vec::as_slice).collect();
-        let verdict = user.map_or(Err(Denial::Command), |user| user.check(self.command, &args));
+        let verdict =
+            user.map_or(Err(Denial::Command), |user| user.check(self.command, self.client.db(), &args));
         let name = user.map_or_else(|| self.name(), |user| user.name.clone());
         verdict.map_err(|denial| denial.error(self.command, Context::Request, &name))
     }

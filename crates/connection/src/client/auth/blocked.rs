@@ -24,6 +24,7 @@ pub(super) struct BlockedCommands {
 struct BlockedCommand {
     user: Vec<u8>,
     command: &'static Command,
+    db: u16,
     packed: Vec<u8>,
     revoker: Revoker,
     revocation: Option<oneshot::Sender<Revocation>>,
@@ -44,7 +45,7 @@ impl BlockedCommand {
         let args = argv::unpack(&mut &self.packed[..]).expect("a batch has packed them");
         let (command, args) = routed::unwrapped(self.command, &args);
         let verdict = match users.stored(&self.user) {
-            Some(user) => user.check(command, args),
+            Some(user) => user.check(command, self.db, args),
             None if self.user == DEFAULT => Ok(()),
             None => Err(Denial::Command),
         };
@@ -83,6 +84,7 @@ impl PermissionWatch {
         let mut command = BlockedCommand {
             user: user.to_vec(),
             command: waiter.command,
+            db: waiter.db,
             packed: waiter.packed.clone(),
             revoker: waiter.revoker.clone(),
             revocation: Some(sender),

@@ -171,5 +171,6 @@ fn receivers<'a>(feeds: &'a FeedCounts, channel: &'a [u8], sharded: bool) -> Sma
     let mut clients: SmallVec<&Arc<Client>, 8> = hosted.map(|(client, _)| client).collect();
     clients.sort_unstable_by_key(|client| client.id);
     clients.dedup_by_key(|client| client.id);
+    clients.retain(|client| super::may_hear(client, channel));
     clients
 }

@@ -271,8 +271,9 @@ impl Channels {
     pub fn deliver(&self, publication: &Publication, settings: &Settings, port: Option<u16>) {
         let tables = self.tables.read();
         for (pattern, subscribers) in matching(&tables, &publication.channel, publication.sharded) {
-            let clients =
-                subscribers.clients.values().filter(|client| port.is_none_or(|port| client.port == port));
+            let clients = subscribers.clients.values().filter(|client| {
+                port.is_none_or(|port| client.port == port) && may_hear(client, &publication.channel)
+            });
             send(clients, pattern, publication, outbox_limit(settings));
         }
     }
@@ -314,6 +315,17 @@ pub fn matching<'a, T>(
     let by_pattern = patterns.filter(|(pattern, _)| glob::matches(pattern, channel, false));
     let by_name = tables[kind as usize].get(channel).map(|entry| (None, entry));
     by_name.into_iter().chain(by_pattern.map(|(pattern, entry)| (Some(pattern), entry)))
+}
+
+/// Whether a client may get the messages of a channel to which it has subscribed. A pattern such as `__keyevent@*` also
+/// matches the notifications of databases that its user does not have.
+fn may_hear(client: &Client, channel: &[u8]) -> bool {
+    let notified_database = || {
+        let rest = channel.strip_prefix(b"__keyspace@").or_else(|| channel.strip_prefix(b"__keyevent@"))?;
+        let number = rest.split(|byte| *byte == b'_').next()?;
+        std::str::from_utf8(number).ok()?.parse().ok()
+    };
+    notified_database().is_none_or(|db| client.sees_database(db))
 }
 
 /// Puts a message into the outboxes of these clients. Disconnects those whose outbox is full.

@@ -6,9 +6,10 @@
 //! records are replaced by one that invalidates all keys.
 
 use super::wire::{BY_COMMAND, Kind, Prefixes, RECORD_BYTES, Record, tag};
-use super::{ChangeCount, Table, Tracking, is_expiration, is_migration};
+use super::{ChangeCount, Table, Tracking, is_expiration, is_hidden, is_migration};
+use crate::client::Client;
 use kvorum_keyspace::command::transaction;
-use kvorum_keyspace::{Args, Command, Effect, Error};
+use kvorum_keyspace::{Args, Command, Effect, Error, Feature, FeatureLevel};
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use std::hash::{DefaultHasher, Hasher};
@@ -27,6 +28,10 @@ const FEED_BIT: u32 = 1 << 31;
 #[derive(Debug)]
 pub struct TrackingFeed {
     id: u32,
+    /// The connection of a proxy's link. It serves one user, and gets only the changes that this user may see.
+    proxy: Option<Arc<Client>>,
+    /// An endpoint's link serves all users, so the endpoint has to know the database of each change.
+    names_databases: AtomicBool,
     has_pending: AtomicBool,
     pending: Mutex<Vec<u8>>,
     wakeup: Notify,
@@ -46,14 +51,22 @@ pub(super) struct Interest {
 type LockedFeed<'a> = (&'a Interest, Option<MutexGuard<'a, Vec<u8>>>);
 
 impl TrackingFeed {
-    pub fn new() -> Arc<TrackingFeed> {
+    pub fn new(proxy: Option<Arc<Client>>) -> Arc<TrackingFeed> {
         static NEXT_ID: AtomicU32 = AtomicU32::new(0);
         Arc::new(TrackingFeed {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed) | FEED_BIT,
+            proxy,
+            names_databases: AtomicBool::new(false),
             has_pending: AtomicBool::new(false),
             pending: Mutex::default(),
             wakeup: Notify::new(),
         })
+    }
+
+    /// Follows the feature level of the shard, which decides what an endpoint understands.
+    pub fn set_level(&self, level: u16) {
+        let names_databases = self.proxy.is_none() && level.supports(Feature::ConfinedUsers);
+        self.names_databases.store(names_databases, Ordering::Relaxed);
     }
 
     /// The author of the changes that a client makes over this link. No other link can claim it.
@@ -84,16 +97,17 @@ impl TrackingFeed {
     }
 
     fn push(&self, kind: Kind, author: u64, key: &[u8]) {
-        self.append(&mut self.pending.lock(), kind, author, key);
+        self.append(&mut self.pending.lock(), kind, None, author, key);
     }
 
-    fn append(&self, pending: &mut Vec<u8>, kind: Kind, author: u64, key: &[u8]) {
+    fn append(&self, pending: &mut Vec<u8>, kind: Kind, db: Option<u16>, author: u64, key: &[u8]) {
         if pending.len() + RECORD_BYTES + key.len() > PENDING_BYTES {
             *pending = Vec::new();
             Record::LOST.encode(pending);
         } else {
             let client = if feed_of(author) == self.id { author as u32 } else { 0 };
-            Record { kind, client, key }.encode(pending);
+            let db = db.filter(|_| self.names_databases.load(Ordering::Relaxed));
+            Record { kind, db, client, key }.encode(pending);
         }
         if !self.has_pending.swap(true, Ordering::AcqRel) {
             self.wakeup.notify_one();
@@ -193,9 +207,10 @@ impl Table {
             for (interest, pending) in &mut feeds {
                 let Interest { feed, prefixes, filter, .. } = *interest;
                 let was_read = filter.get(byte).is_some_and(|byte| byte & bit != 0);
-                if kind == Kind::Flushed || was_read || prefixes.matches(&effect.key) {
+                let is_wanted = kind == Kind::Flushed || was_read || prefixes.matches(&effect.key);
+                if is_wanted && !feed.proxy.as_ref().is_some_and(|proxy| is_hidden(effect, proxy)) {
                     let pending = pending.get_or_insert_with(|| feed.pending.lock());
-                    feed.append(pending, kind, effect.author, key);
+                    feed.append(pending, kind, effect.only_database(), effect.author, key);
                 }
             }
         }

@@ -165,6 +165,9 @@ struct Table {
     max_keys: usize,
 }
 
+/// The database of a change whose feed has not named one.
+const UNKNOWN_DATABASE: u16 = u16::MAX;
+
 /// Bytes of messages that may wait for a client; the default for subscribers.
 const OUTBOX_BYTES: usize = 32 << 20;
 /// A table reserves memory in steps of this size, and may always have one step.
@@ -464,7 +467,7 @@ impl Table {
                     send(client, Some(&[&key]), Cause::of(effect, client));
                 }
             }
-            readers.retain(|id| self.stays_reader(*id, source));
+            readers.retain(|id| self.stays_reader(*id, source, Some(effect)));
             if !readers.is_empty() {
                 self.key_bytes += key.len();
                 self.items += readers.len();
@@ -506,31 +509,41 @@ impl Table {
         }
         let mut readers = std::mem::take(&mut self.readers);
         readers.retain(|_, readers| {
-            readers.retain(|id| self.stays_reader(*id, source));
+            readers.retain(|id| self.stays_reader(*id, source, flush));
             !readers.is_empty()
         });
         self.key_bytes = readers.keys().map(Vec::len).sum();
         self.items = readers.values().map(BTreeSet::len).sum();
         self.readers = readers;
         for client in self.clients.values().filter(|client| SourceId::of(client) == source) {
-            send(client, None, flush.map_or(Cause::Other, |flush| Cause::of(flush, client)));
+            if !flush.is_some_and(|flush| is_hidden(flush, client)) {
+                send(client, None, flush.map_or(Cause::Other, |flush| Cause::of(flush, client)));
+            }
         }
     }
 
     /// Whether a client still tracks a key that `source` has invalidated. A pending read may return the new
     /// value, so the next change concerns it.
-    fn stays_reader(&self, id: u64, source: SourceId) -> bool {
+    fn stays_reader(&self, id: u64, source: SourceId, cause: Option<&Effect>) -> bool {
         self.clients.get(&id).is_some_and(|client| {
-            SourceId::of(client) != source || client.tracked.reads.load(Ordering::Acquire) > 0
+            SourceId::of(client) != source
+                || client.tracked.reads.load(Ordering::Acquire) > 0
+                || cause.is_some_and(|effect| is_hidden(effect, client))
         })
     }
 }
 
-/// Whether NOLOOP hides a change from a client. An expiration is not the change of the client that triggers it.
+/// Whether a change is in a database that the client's user does not have.
+fn is_hidden(effect: &Effect, client: &Client) -> bool {
+    effect.only_database().is_some_and(|db| db != UNKNOWN_DATABASE && !client.sees_database(db))
+}
+
+/// Whether that or NOLOOP keeps a change from a client. An expiration is not the change of the client that triggers it.
 fn is_suppressed(effect: &Effect, client: &Client) -> bool {
-    effect.author == client.id
-        && !is_expiration(effect)
-        && client.tracked.wishes.lock().as_ref().is_some_and(|wishes| wishes.no_loop)
+    is_hidden(effect, client)
+        || effect.author == client.id
+            && !is_expiration(effect)
+            && client.tracked.wishes.lock().as_ref().is_some_and(|wishes| wishes.no_loop)
 }
 
 fn is_expiration(effect: &Effect) -> bool {

@@ -104,7 +104,7 @@ impl Queue {
     fn push(&self, keys: &[&[u8]]) -> bool {
         let mut records = Vec::new();
         for key in keys {
-            Record { kind: Kind::Changed, client: 0, key }.encode(&mut records);
+            Record { kind: Kind::Changed, db: None, client: 0, key }.encode(&mut records);
         }
         self.records.push(&records, QUEUE_BYTES)
     }

@@ -5,7 +5,7 @@
 //! permissions. A router is subscribed exactly while one of its clients uses tracking.
 
 use super::wire::{BY_COMMAND, Kind, Prefixes, Record, tag};
-use super::{Cause, Table, Tracking, send};
+use super::{Cause, Table, Tracking, UNKNOWN_DATABASE, send};
 use crate::client::Client;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -133,7 +133,7 @@ impl PushListener for Listener {
         let Some(table) = self.table.upgrade() else { return };
         let mut table = table.lock();
         let mut effects = Vec::new();
-        for Record { kind, client, key } in Record::decode_all(payload) {
+        for Record { kind, db, client, key } in Record::decode_all(payload) {
             let source = table.sources.get(&self.source).filter(|_| client != 0);
             let client = source.and_then(|source| source.clients.get(&client)).cloned();
             let event = match kind {
@@ -154,7 +154,7 @@ impl PushListener for Listener {
                 }
             };
             let author = client.map_or(0, |client| client.id);
-            effects.push(Effect { db: 0, event, key: key.to_vec(), author });
+            effects.push(Effect { db: db.unwrap_or(UNKNOWN_DATABASE), event, key: key.to_vec(), author });
         }
         table.apply(&effects, self.source);
     }

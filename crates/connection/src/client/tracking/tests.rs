@@ -58,7 +58,7 @@ impl Reader {
 impl Tables {
     fn reader(&self, wishes: Wishes) -> Reader {
         let client = self.client();
-        let feed = TrackingFeed::new();
+        let feed = TrackingFeed::new(None);
         let prefixes = Prefixes::union([wishes.prefixes.to_vec()].into_iter());
         self.leader.subscribe_feed(&feed, &prefixes.encode()).unwrap();
         self.endpoint.start(&client, wishes).unwrap();
@@ -151,7 +151,7 @@ fn noloop_hides_neither_expirations_nor_the_same_id_on_another_link() {
     let reader = tables.reader(Wishes { no_loop: true, ..broadcast(&[""]) });
     tables.change("set", "own", reader.author());
     tables.change("expired", "expired", reader.author());
-    tables.change("set", "foreign", TrackingFeed::new().author(reader.client.id));
+    tables.change("set", "foreign", TrackingFeed::new(None).author(reader.client.id));
     assert_eq!(tables.invalidated(&reader), "expired foreign");
 }
 

@@ -1,7 +1,8 @@
 //! The tracking payloads of a link: the prefixes that an endpoint wants, and the records that a leader pushes.
 //!
 //! A subscription is a version byte, followed by prefixes. A push is a sequence of records: a kind byte, a
-//! client tag and a key. Numbers, and the lengths that precede prefixes and keys, are 32-bit big-endian.
+//! client tag and a key. Numbers, and the lengths that precede prefixes and keys, are 32-bit big-endian. With
+//! [`HAS_DATABASE`] in its kind, a record has a 16-bit database before its tag.
 
 use super::check_prefixes;
 use bytes::{Buf, BufMut};
@@ -10,8 +11,11 @@ use kvorum_keyspace::Error;
 const VERSION: u8 = 1;
 const MALFORMED: Error = Error::new("ERR malformed tracking subscription");
 
-/// The size of a record without its key.
-pub(super) const RECORD_BYTES: usize = 9;
+/// The largest size of a record without its key.
+pub(super) const RECORD_BYTES: usize = 11;
+
+/// Only the links of servers at level 5 have such records.
+const HAS_DATABASE: u8 = 0x80;
 
 /// Tells a flush from a loss of changes.
 pub(super) const BY_COMMAND: &[u8] = b"command";
@@ -33,6 +37,8 @@ pub(super) enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Record<'a> {
     pub(super) kind: Kind,
+    /// `None` if the change may concern any database.
+    pub(super) db: Option<u16>,
     /// The [`tag`] of the client that caused it; 0 unless that client uses this link.
     pub(super) client: u32,
     pub(super) key: &'a [u8],
@@ -44,10 +50,16 @@ pub(super) fn tag(client: u64) -> u32 {
 }
 
 impl<'a> Record<'a> {
-    pub(super) const LOST: Record<'static> = Record { kind: Kind::Flushed, client: 0, key: b"" };
+    pub(super) const LOST: Record<'static> = Record { kind: Kind::Flushed, db: None, client: 0, key: b"" };
 
     pub(super) fn encode(self, out: &mut Vec<u8>) {
-        out.put_u8(self.kind as u8);
+        match self.db {
+            None => out.put_u8(self.kind as u8),
+            Some(db) => {
+                out.put_u8(self.kind as u8 | HAS_DATABASE);
+                out.put_u16(db);
+            }
+        }
         out.put_u32(self.client);
         put_key(out, self.key);
     }
@@ -65,8 +77,9 @@ impl<'a> Record<'a> {
 
     fn decode(number: u8, bytes: &mut &'a [u8]) -> Option<Record<'a>> {
         let kinds = [Kind::Changed, Kind::Expired, Kind::Flushed, Kind::Read, Kind::StaleRead];
-        let kind = kinds.into_iter().find(|kind| *kind as u8 == number)?;
-        Some(Record { kind, client: bytes.try_get_u32().ok()?, key: take_key(bytes)? })
+        let kind = kinds.into_iter().find(|kind| *kind as u8 == number & !HAS_DATABASE)?;
+        let db = if number & HAS_DATABASE == 0 { None } else { Some(bytes.try_get_u16().ok()?) };
+        Some(Record { kind, db, client: bytes.try_get_u32().ok()?, key: take_key(bytes)? })
     }
 }
 

@@ -32,6 +32,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .about("connection", "1.0.0", "Authenticates with a password"),
     serve("select", 2, &at_once(select).stateful_if(selects_other_database).selecting_database())
         .flags("loading stale fast")
+        .database_arguments(|_| 1..2)
         .usage("index")
         .about("connection", "1.0.0", "Selects the database of the connection"),
     serve("quit", -1, &at_once(quit))

@@ -193,8 +193,10 @@ fn request(header: &str, args: Args<'_>) -> Vec<Vec<u8>> {
     header.split(' ').map(str::as_bytes).chain(args.iter().copied()).map(<[u8]>::to_vec).collect()
 }
 
-pub fn check_request(context: RunContext, args: Args<'_>) -> Vec<Vec<u8>> {
-    request(&format!("CHECK {}", context as u8), args)
+/// `db` must be `None` unless the user's rules name databases, because a server of 0.4 does not understand it.
+pub fn check_request(context: RunContext, db: Option<u16>, args: Args<'_>) -> Vec<Vec<u8>> {
+    let place = db.map_or_else(String::new, |db| format!(":{db}"));
+    request(&format!("CHECK {}{place}", context as u8), args)
 }
 
 pub fn run_request(client: &Client, context: RunContext, args: Args<'_>) -> Vec<Vec<u8>> {
@@ -210,12 +212,15 @@ fn parse_context(number: &[u8]) -> Result<RunContext, Error> {
 
 pub fn check(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     check_attached(session, context.port)?;
+    let mut parts = args[2].splitn(2, |byte| *byte == b':');
+    let run_context = parts.next().unwrap_or_default();
+    let db = u16::try_from(parts.next().map_or(Ok(0), integer)?).map_err(|_| Error::SYNTAX)?;
     let place =
-        if parse_context(args[2])? == RunContext::Request { Context::Request } else { Context::Queue };
+        if parse_context(run_context)? == RunContext::Request { Context::Request } else { Context::Queue };
     let args = &args[3..];
     let top = lookup(args[0]).ok_or(Error::SYNTAX)?;
     top.resolve(args)?.check_arity(args)?;
-    session.permit(top, args, place, context.port)?;
+    session.permit_in(db, top, args, place, context.port)?;
     out.ok();
     DONE
 }
@@ -252,9 +257,13 @@ pub fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let client = Arc::clone(&session.client);
     client.acts_for.store(ids::of_proxy(integer(args[5])?.unsigned_abs()), Ordering::Relaxed);
     let forwarded = &args[6..];
-    let command = admit_forwarded(session, forwarded, context.port)?;
-    let used_db = if uses_database(command) { db } else { 0 };
-    if used_db != 0 {
+    let own = (client.db(), client.protocol());
+    client.select(db);
+    let admitted = admit_forwarded(session, forwarded, context.port);
+    client.select(own.0);
+    let command = admitted?;
+    let used_db = if uses_database(command) || describes_database(command) { db } else { 0 };
+    if used_db != 0 && uses_database(command) {
         let select = lookup(b"select").ok_or(Error::SYNTAX)?;
         session.permit(select, &[b"select", args[4]], Context::Request, context.port)?;
     }
@@ -262,7 +271,6 @@ pub fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
 
     let mut inner = out.draft(None);
     inner.set_protocol(protocol);
-    let own = (client.db(), client.protocol());
     client.select(used_db);
     client.set_protocol(protocol);
     let started = clock::now();
@@ -313,10 +321,15 @@ fn admit_forwarded(session: &Session, args: Args<'_>, port: &Port) -> Result<&'s
     }
 }
 
-/// Whether a forwarded command reads or changes keys. The others run in database 0, and need no SELECT permission.
+/// Whether a forwarded command reads or changes keys. The others need no SELECT permission.
 fn uses_database(command: &Command) -> bool {
     let is_debug = lookup(command.container().as_bytes()).is_some_and(|top| top.flags.has(Flags::PROTECTED));
     is_debug || service(command).is_none_or(|service| service.uses_keys)
+}
+
+/// Whether the reply of a command without keys depends on the selected database.
+fn describes_database(command: &Command) -> bool {
+    matches!(command.name, "info" | "acl|dryrun")
 }
 
 fn write_wrapped(call: Option<ForwardedCall>, inner: &RespSink, out: &mut RespSink) {

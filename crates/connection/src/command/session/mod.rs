@@ -28,7 +28,7 @@ use kvorum_cluster::ShardId;
 use kvorum_endpoint::round::CROSS_SLOT;
 use kvorum_endpoint::{BatchOptions, Caller};
 use kvorum_keyspace::command::Table;
-use kvorum_keyspace::{Args, Command, Error, Flags, MAX_STRING_BYTES, Outcome, Run, Sink};
+use kvorum_keyspace::{Args, Command, DATABASES, Error, Flags, MAX_STRING_BYTES, Outcome, Run, Sink};
 use kvorum_resp::{Protocol, RespSink};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -104,6 +104,8 @@ pub struct Multi {
     pub failed: bool,
     /// The client's spellings of MULTI, EXEC and PUBLISH, unless they are in capitals.
     pub(super) spellings: Vec<Vec<u8>>,
+    /// The database of the last queued SELECT.
+    selected: Option<u16>,
 }
 
 impl Multi {
@@ -357,6 +359,11 @@ impl Session {
         may_stay
     }
 
+    /// The database in which the next request will run, after any SELECT that waits for EXEC.
+    pub fn next_db(&self) -> u16 {
+        self.multi.as_ref().and_then(|multi| multi.selected).unwrap_or_else(|| self.client.db())
+    }
+
     /// Checks that the client's user may run a request of this top-level command, and records it if not.
     #[inline]
     pub(crate) fn permit(
@@ -366,7 +373,20 @@ impl Session {
         context: Context,
         port: &Port,
     ) -> Outcome {
-        match self.client.if_restricted(|user| user.check(acl::named(top, args), args)) {
+        self.permit_in(self.next_db(), top, args, context, port)
+    }
+
+    /// The same for a request in this database.
+    #[inline]
+    pub(crate) fn permit_in(
+        &self,
+        db: u16,
+        top: &'static Command,
+        args: Args<'_>,
+        context: Context,
+        port: &Port,
+    ) -> Outcome {
+        match self.client.if_restricted(|user| user.check(acl::named(top, args), db, args)) {
             // As in Redis, SORT looks at its options when it runs.
             Some(Err(Denial::Sort(_))) if context == Context::Queue => Ok(()),
             Some(Err(Denial::Channel(_))) if self.subscribes_to_events(top) => Ok(()),
@@ -487,6 +507,10 @@ impl Session {
             multi.bytes += OVERHEAD_BYTES + args.iter().map(|arg| OVERHEAD_BYTES + arg.len()).sum::<usize>();
             if command.flags.has(Flags::PUBLISHES) {
                 multi.note_spelling(args[0]);
+            }
+            if command::selects_database(command) {
+                let db = command::integer(args[1]).ok().and_then(|db| u16::try_from(db).ok());
+                multi.selected = db.filter(|db| *db < DATABASES).or(multi.selected);
             }
             multi.commands.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
         }

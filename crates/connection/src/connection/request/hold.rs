@@ -3,7 +3,7 @@
 use crate::acl;
 use crate::connection::*;
 use crate::port::pause::WriteFilter;
-use kvorum_keyspace::command::transaction::for_each_command;
+use kvorum_keyspace::command::transaction;
 
 /// A held connection looks for the leader at least this often.
 pub(in crate::connection) const HOLD_INTERVAL: Duration = Duration::from_millis(25);
@@ -199,13 +199,22 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             return Failure::NotRun;
         }
         let mut denial = None;
-        let mut check = |_: &Command, args: Args<'_>| {
+        let mut check = |db: u16, args: Args<'_>| {
             if let Some(top) = crate::command::lookup(args[0]).filter(|_| denial.is_none()) {
-                denial = self.session.permit(top, args, acl::Context::Request, &self.shared.port).err();
+                denial =
+                    self.session.permit_in(db, top, args, acl::Context::Request, &self.shared.port).err();
             }
         };
-        for (command, _, args) in batch.commands() {
-            if command.transaction { for_each_command(&args, &mut check) } else { check(command, &args) }
+        for (command, db, args) in batch.commands() {
+            if !command.transaction {
+                check(db, &args);
+                continue;
+            }
+            for packed in &args[2..] {
+                if let Ok(transaction::Part::Data(_, db, args)) = transaction::part(packed) {
+                    check(db, &args);
+                }
+            }
         }
         if let Some(error) = denial {
             return Failure::Refused(String::from_utf8_lossy(error.text()).into_owned().into());

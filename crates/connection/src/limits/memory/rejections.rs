@@ -24,15 +24,19 @@ pub enum OomCause {
     Request,
     /// All client buffers together are too large.
     Clients,
+    /// The database is above its quota.
+    Quota,
 }
 
 impl OomCause {
     /// All causes.
-    pub const ALL: [OomCause; 4] = [OomCause::Data, OomCause::Script, OomCause::Request, OomCause::Clients];
+    pub const ALL: [OomCause; 5] =
+        [OomCause::Data, OomCause::Script, OomCause::Request, OomCause::Clients, OomCause::Quota];
 
     /// The cause of an error reply, if it is lack of memory.
     fn of(error: &[u8]) -> Option<OomCause> {
-        const PREFIXES: [(&str, OomCause); 7] = [
+        const PREFIXES: [(&str, OomCause); 8] = [
+            ("OOM command not allowed when the database's", OomCause::Quota),
             ("OOM The script", OomCause::Script),
             ("ERR The script was stopped and has changed nothing: its writes", OomCause::Script),
             ("OOM the request", OomCause::Request),
@@ -52,6 +56,7 @@ impl OomCause {
             OomCause::Script => "script",
             OomCause::Request => "request",
             OomCause::Clients => "clients",
+            OomCause::Quota => "quota",
         }
     }
 
@@ -59,6 +64,7 @@ impl OomCause {
     pub fn remedy(self) -> &'static str {
         match self {
             OomCause::Data => "Delete keys, or write smaller values.",
+            OomCause::Quota => "Delete keys of that database, or raise its database-maxmemory.",
             OomCause::Script => "Run fewer concurrent scripts, or process less data in each.",
             OomCause::Request => "Split the request or transaction.",
             OomCause::Clients => {
@@ -68,9 +74,9 @@ impl OomCause {
     }
 }
 
-/// Whether a command did not run because its shard is full. A script that fails halfway adds to the text.
+/// Whether a command did not run because its shard or its database is full. A script that fails halfway adds to the text.
 pub(crate) fn is_over_data_limit(error: &[u8]) -> bool {
-    [Error::OVER_MAX_MEMORY, Error::OVER_SERVER_MEMORY]
+    [Error::OVER_MAX_MEMORY, Error::OVER_SERVER_MEMORY, Error::OVER_QUOTA]
         .iter()
         .any(|limit| limit.text() == without_abort(error))
 }
@@ -124,6 +130,6 @@ mod tests {
         assert!(rejections.is_recent(OomCause::Data));
         tokio::time::advance(OOM_WINDOW).await;
         assert!(!rejections.is_recent(OomCause::Data));
-        assert_eq!(OomCause::ALL.map(|cause| rejections.count(cause)), [2, 0, 0, 0]);
+        assert_eq!(OomCause::ALL.map(|cause| rejections.count(cause)), [2, 0, 0, 0, 0]);
     }
 }

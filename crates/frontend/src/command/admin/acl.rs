@@ -169,7 +169,7 @@ fn save(Call { session, context, .. }: Call<'_>) -> Answer {
     DeferredReply { confirms_author: false, ..saving }.answer()
 }
 
-fn dryrun(Call { args, context, out, .. }: Call<'_>) -> Answer {
+fn dryrun(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let user = context
         .port
         .server
@@ -181,7 +181,11 @@ fn dryrun(Call { args, context, out, .. }: Call<'_>) -> Answer {
     let command =
         acl::named(top.ok_or_else(|| Error::quoting("ERR Command '", request[0], "' not found"))?, request);
     command.check_arity(request)?;
-    match user.check(command, request).err().and_then(|denial| denial.object(command, request)) {
+    match user
+        .check(command, session.client.db(), request)
+        .err()
+        .and_then(|denial| denial.object(command, request))
+    {
         Some((reason, object)) => out.bulk(&reason.describe(&user.name, object)),
         None => out.ok(),
     }

@@ -9,8 +9,9 @@ use crate::backend::vacancy::OnServer;
 use crate::command::endpoint;
 use crate::command::endpoint::servers::Ports;
 use crate::command::handlers::{Handlers, handle};
-use kvorum_cluster::{Durability, MAX_MEMORY, Mode, ShownRole};
+use kvorum_cluster::{Durability, MAX_MEMORY, Mode, ShownRole, Topology};
 use kvorum_connection::acl::Reason;
+use kvorum_connection::client::Client;
 use kvorum_connection::client::pubsub::Kind;
 use kvorum_connection::command::cluster::replication::others;
 use kvorum_connection::command::diagnostics::memory::Memory;
@@ -20,7 +21,7 @@ use kvorum_connection::port::{Port, PortContext, REDIS_VERSION};
 use kvorum_connection::route::addressing::Addressing;
 use kvorum_connection::stats::clock::wall_time;
 use kvorum_connection::stats::keyspace::{KeyspaceCounts, KeyspaceStats};
-use kvorum_keyspace::{Args, KeySizeHistogram, Sink};
+use kvorum_keyspace::{Args, DATABASES, KeySizeHistogram, Sink};
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -56,8 +57,10 @@ const SECTIONS: [(&str, bool, Section); 17] = [
 struct Facts<'a> {
     context: PortContext<'a>,
     keyspace: KeyspaceStats,
-    /// The number of databases that are listed.
-    databases: u16,
+    /// The databases that are listed.
+    databases: Vec<u16>,
+    /// The database whose policy and quota are shown.
+    selected: u16,
     counts: KeyspaceCounts,
     raft_status: RaftStatus,
     /// Value of `redis_mode`.
@@ -88,7 +91,8 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port) -> String {
     let facts = Facts {
         context: PortContext { port, replica: None },
         keyspace: KeyspaceStats::default(),
-        databases: 0,
+        databases: Vec::new(),
+        selected: 0,
         counts: KeyspaceCounts::default(),
         raft_status: RaftStatus::default(),
         mode: "sentinel",
@@ -102,21 +106,38 @@ pub(crate) fn of_sentinel(args: Args<'_>, port: &Port) -> String {
 pub(in crate::command) fn info(call: Call<'_>) -> Answer {
     // A script runs on a data port even in a pinned database.
     let databases = call.session.databases(call.context).max(call.session.client.db() + 1);
-    describe(call, databases)
+    let listed = visible_databases(&call.session.client, databases);
+    describe(call, listed)
+}
+
+/// Those of the first `count` databases that the client's user has.
+pub(in crate::command) fn visible_databases(client: &Client, count: u16) -> Vec<u16> {
+    (0..count).filter(|db| client.sees_database(*db)).collect()
+}
+
+/// The fields that describe the selected database. Queues such as BullMQ check that their keys cannot be evicted.
+pub(in crate::command) fn selected_fields(
+    topology: Option<&Topology>,
+    db: u16,
+) -> [(&'static str, String); 2] {
+    let policy = topology.map(|topology| topology.policy(db)).unwrap_or_default();
+    let quota = topology.and_then(|topology| topology.quota(db)).unwrap_or(0);
+    [("maxmemory_policy", policy.name().to_owned()), ("database_maxmemory", quota.to_string())]
 }
 
 /// A port's part of an endpoint's INFO, which includes the pinned databases.
 fn part(call: Call<'_>) -> Answer {
-    describe(call, u16::MAX)
+    describe(call, (0..DATABASES).collect())
 }
 
-fn describe(Call { session, args, context, out, .. }: Call<'_>, databases: u16) -> Answer {
+fn describe(Call { session, args, context, out, .. }: Call<'_>, databases: Vec<u16>) -> Answer {
     let keyspace = context.replica.map(|replica| replica.admin().keyspace()).unwrap_or_default();
     let facts = Facts {
         context,
         counts: context.port.stats.since_reset(keyspace.counts),
         keyspace,
         databases,
+        selected: session.client.db(),
         raft_status: context.replica.map(|replica| replica.admin().raft_status()).unwrap_or_default(),
         mode: match context.shown_mode() {
             Mode::Cluster => "cluster",
@@ -240,6 +261,8 @@ fn memory(facts: &Facts<'_>) -> String {
     let resident_peak = PEAK.fetch_max(resident, Ordering::Relaxed).max(resident);
     let total = kvorum_platform::memory::total_bytes().unwrap_or(0);
     let limit = u64::try_from(facts.context.setting(MAX_MEMORY)).unwrap_or(0);
+    let view = facts.context.replica.map(|replica| replica.view());
+    let [policy, quota] = selected_fields(view.as_ref().map(|view| &*view.topology), facts.selected);
     let [scripts, libraries, functions] = facts.keyspace.scripts;
     let percent = |part, whole| format!("{:.2}%", 100.0 * ratio(part, whole));
     let beyond = resident.cast_signed() - memory.accounted.cast_signed();
@@ -281,10 +304,9 @@ fn memory(facts: &Facts<'_>) -> String {
             ("used_memory_scripts_human", &human(0)),
             ("maxmemory", &limit),
             ("maxmemory_human", &human(limit)),
-            (
-                "maxmemory_policy",
-                &kvorum_keyspace::POLICIES[facts.context.setting(kvorum_cluster::MAX_MEMORY_POLICY) as usize],
-            ),
+            (policy.0, &policy.1),
+            (quota.0, &quota.1),
+            ("maxmemory_evicts", &u8::from(view.is_some_and(|view| view.topology.evicts()))),
             ("server_memory", &facts.context.port.settings.server_memory.get().bytes().unwrap_or(0)),
             ("allocator_frag_ratio", &format!("{:.2}", ratio(memory.heap, memory.allocated))),
             ("allocator_frag_bytes", &(memory.heap - memory.allocated)),
@@ -495,6 +517,7 @@ fn stats(facts: &Facts<'_>) -> String {
             ("acl_access_denied_key", &get(&stats.denials[Reason::Key as usize])),
             ("acl_access_denied_channel", &get(&stats.denials[Reason::Channel as usize])),
             ("acl_access_denied_tls_cert", &0),
+            ("acl_access_denied_db", &get(&stats.denials[Reason::Database as usize])),
             ("unknown_outcomes", &get(&stats.unknown_outcomes)),
             ("client_query_buffer_limit_disconnections", &get(&stats.query_limit_disconnections)),
             ("client_output_buffer_limit_disconnections", &get(&stats.output_limit_disconnections)),
@@ -675,7 +698,7 @@ fn keysizes(facts: &Facts<'_>) -> String {
     let histograms = facts.context.shard().map(|shard| shard.with_keyspace(|keyspace| keyspace.key_sizes()));
     let mut text = "# Keysizes\r\n".to_owned();
     for KeySizeHistogram { db, name, keys } in
-        histograms.into_iter().flatten().filter(|it| it.db < facts.databases)
+        histograms.into_iter().flatten().filter(|it| facts.databases.contains(&it.db))
     {
         let bins = keys.iter().map(|(&length, count)| {
             let unit = length.max(1).ilog(1024) as usize;
@@ -690,8 +713,8 @@ fn keysizes(facts: &Facts<'_>) -> String {
 fn keyspace(facts: &Facts<'_>) -> String {
     let mut text = "# Keyspace\r\n".to_owned();
     let now_ms = wall_time().as_millis();
-    for (db, facts) in (0..facts.databases).zip(&facts.keyspace.databases).filter(|(_, facts)| facts.keys > 0)
-    {
+    let listed = (0..).zip(&facts.keyspace.databases).filter(|(db, _)| facts.databases.contains(db));
+    for (db, facts) in listed.filter(|(_, facts)| facts.keys > 0) {
         let ttl_ms = u128::from(facts.mean_deadline_ms).saturating_sub(now_ms);
         write!(
             text,

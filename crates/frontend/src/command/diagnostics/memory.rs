@@ -4,6 +4,7 @@ use crate::backend::vacancy::OnServer;
 use crate::command::endpoint::leaders;
 use crate::command::handlers::{Handlers, handle};
 use kvorum_cluster::Mode;
+use kvorum_connection::client::Client;
 use kvorum_connection::command::diagnostics::memory::Memory;
 use kvorum_connection::command::{Answer, Call, DONE, DeferredReply, reply};
 use kvorum_connection::limits::memory::report::MemoryReport;
@@ -60,11 +61,13 @@ struct Stats {
 }
 
 impl Stats {
-    fn of(context: PortContext<'_>) -> Stats {
+    fn of(context: PortContext<'_>, client: &Client) -> Stats {
         let memory = Memory::of(context);
         Stats {
             keys: memory.keys() as u64,
-            filled: (0..memory.databases.len()).filter(|&db| memory.databases[db].keys > 0).collect(),
+            filled: (0..memory.databases.len())
+                .filter(|&db| memory.databases[db].keys > 0 && client.sees_database(db as u16))
+                .collect(),
             server: *context.port.server.all_ports.memory.lock(),
             memory,
         }
@@ -85,8 +88,8 @@ impl Stats {
     }
 }
 
-fn stats(Call { context, out, .. }: Call<'_>) -> Answer {
-    write_stats(Stats::of(context), out);
+fn stats(Call { session, context, out, .. }: Call<'_>) -> Answer {
+    write_stats(Stats::of(context, &session.client), out);
     DONE
 }
 
@@ -95,7 +98,7 @@ fn total_stats(call: Call<'_>) -> Answer {
     if call.context.mode() == Mode::Standalone {
         return leaders::forward_as_is(&call, None);
     }
-    let mut stats = Stats::of(call.context);
+    let mut stats = Stats::of(call.context, &call.session.client);
     leaders::merge(&call, move |replies, out| {
         for (_, reply) in &replies {
             stats.add_port(reply);

@@ -27,7 +27,8 @@ pub(in crate::command) fn totals(call: Call<'_>) -> Answer {
     let Some(view) = call.context.replica.filter(|_| needs_totals).map(|replica| replica.view()) else {
         return info::info(call);
     };
-    let databases = call.session.databases(call.context);
+    let databases = info::visible_databases(&call.session.client, call.session.databases(call.context));
+    let selected = call.session.client.db();
     let mut broadcast = Broadcast::new(&call);
     broadcast.origin.resp3 = false;
     let gathering = async move {
@@ -48,7 +49,7 @@ pub(in crate::command) fn totals(call: Call<'_>) -> Answer {
             PortId::Endpoint(server) => peers.contains(server),
         });
         let own: String = own.into_iter().map(|(_, reply)| text(reply)).collect();
-        let text = render(&own, &cache, &fresh, &view, databases);
+        let text = render(&own, &cache, &fresh, &view, &databases, selected);
         reply(move |out| out.verbatim("txt", text.as_bytes()))
     };
     DeferredReply::remote(gathering).answer()
@@ -95,11 +96,25 @@ fn store(cache: &mut InfoCache, (port, reply): (PortId, bytes::Bytes)) -> PortId
     port
 }
 
-fn render(own: &str, cache: &InfoCache, fresh: &BTreeSet<PortId>, view: &View, databases: u16) -> String {
+fn render(
+    own: &str,
+    cache: &InfoCache,
+    fresh: &BTreeSet<PortId>,
+    view: &View,
+    databases: &[u16],
+    selected: u16,
+) -> String {
     let section = |(title, own): (&str, &str)| {
         let others = cache.ports.iter().filter_map(|(port, it)| Some((*port, it.get(title)?.as_str())));
         let mut fields = merge(title, own, others, view.topology.mode);
-        fields.retain(|(name, _)| database_of(name).is_none_or(|(db, _)| db < databases));
+        fields.retain(|(name, _)| database_of(name).is_none_or(|(db, _)| databases.contains(&db)));
+        if title == "Memory" {
+            for (name, value) in info::selected_fields(Some(&view.topology), selected) {
+                if let Some(field) = fields.iter_mut().find(|(known, _)| *known == name) {
+                    field.1 = value;
+                }
+            }
+        }
         if title == "Stats" {
             let stale = view.topology.shards.iter().filter(|it| !fresh.contains(&PortId::Shard(it.id)));
             fields.push(("endpoint_stale_shards", stale.count().to_string()));

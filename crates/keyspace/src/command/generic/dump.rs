@@ -74,7 +74,7 @@ pub(super) fn restore(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Sin
     // When the deadline has passed, the old value is removed and nothing is stored.
     let deadline = deadline.map(|deadline| u64::try_from(deadline).unwrap_or(0));
     writer.named("restore").put_restored(key, (form, value), args[3], deadline);
-    match (writer.rules().limits.eviction.counts_uses(), options.idle, options.frequency) {
+    match (writer.rules().limits.policy(writer.db()).counts_uses(), options.idle, options.frequency) {
         (false, Some(seconds), _) => writer.set_idle(key, seconds),
         (true, _, Some(counter)) => writer.set_frequency(key, counter),
         _ => {}

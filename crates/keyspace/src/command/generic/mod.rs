@@ -120,6 +120,7 @@ pub(super) static COMMANDS: &[Command] =
             .across(Across::Values)
             .keys(&[key(1, "RO access"), key(2, "OW update")])
             .refused_in_cluster(transfer::copy_refused).leaves_database(transfer::copy_leaves).work(Work::Constant)
+            .database_arguments(transfer::copy_target)
             .usage("source destination [DB destination-db] [REPLACE]")
             .about("generic", "6.2.0", "Copies a value to another key"),
         write("move", 3, transfer::move_to)
@@ -127,6 +128,7 @@ pub(super) static COMMANDS: &[Command] =
             .keys(&[key(1, "RW access update")])
             .refused_in_cluster(transfer::move_refused)
             .leaves_database(|_, _| Some("MOVE"))
+            .database_arguments(|_| 2..3)
             .usage("key db")
             .about("generic", "1.0.0", "Transfers a key between databases"),
         read("dump", 2, dump::dump)

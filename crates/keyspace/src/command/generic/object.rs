@@ -54,7 +54,7 @@ fn encoding(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
 
 fn idletime(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     of_key(reader, args, out, |record, out| {
-        if reader.keyspace().limits().eviction.counts_uses() {
+        if reader.keyspace().limits().policy(reader.db()).counts_uses() {
             return Err(crate::Error::new(
                 "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.",
             ));
@@ -74,7 +74,7 @@ fn refcount(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome 
 /// Without an LFU policy, the hot keys give a number that also grows with the logarithm of the uses.
 fn freq(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     of_key(reader, args, out, |record, out| {
-        let policy = &reader.keyspace().limits().eviction;
+        let policy = reader.keyspace().limits().policy(reader.db());
         if policy.counts_uses() {
             out.int(record.used.frequency(policy, reader.now_ms()).into());
             return Ok(());

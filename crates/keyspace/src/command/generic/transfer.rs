@@ -118,6 +118,12 @@ pub(super) fn copy_leaves(args: Args<'_>, db: u16) -> Option<&'static str> {
     (target != db).then_some("COPY to another database")
 }
 
+/// The argument of the last DB option. No valid option has the value `DB`.
+pub(super) fn copy_target(args: Args<'_>) -> std::ops::Range<usize> {
+    let value = (4..args.len()).rfind(|index| args[index - 1].eq_ignore_ascii_case(b"db"));
+    value.map_or(0..0, |index| index..index + 1)
+}
+
 #[cfg(test)]
 mod tests {
     use crate::lookup;

@@ -80,10 +80,11 @@ pub(super) fn flushall(writer: &mut Writer<'_>, args: Args<'_>, out: &mut dyn Si
 fn flush(writer: &mut Writer<'_>, databases: Range<u16>, args: Args<'_>, out: &mut dyn Sink) -> Outcome {
     check_flush_mode(checked_inner(args)?)?;
     let filter = SlotFilter::parse(args[1])?;
+    let event = if databases == (writer.db()..writer.db() + 1) { "flushdb" } else { "flushall" };
     for db in databases {
         writer.flush_slots(db, &|slot| filter.contains(placement_slot(db, slot)));
     }
-    writer.notify("flushdb", b"");
+    writer.notify(event, b"");
     out.ok();
     Ok(())
 }

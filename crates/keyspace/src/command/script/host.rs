@@ -162,6 +162,9 @@ impl<'d, 'k> Access<'d, 'k> {
         if self.context.out_of_memory && grows {
             return Err(Error::OVER_MAX_MEMORY);
         }
+        if !self.may_grow && !self.has_written {
+            self.context.full_databases.admit(command, self.db, args)?;
+        }
         self.check_slots(command, args)?;
         // Such a command may use keys of other slots, so the target of a move cannot repeat it. Logs of level 1 have scripts that ran it.
         if self.context.owns.is_some() && self.data.keyspace().rules.level.supports(Feature::SlotMigration) {

@@ -225,6 +225,12 @@ fn run(data: Data<'_, '_>, call: Call<'_>, out: &mut dyn Sink) -> Outcome {
                 "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
             ));
         }
+        if let Data::Writes(writer) = &data
+            && !flags.allow_oom
+            && !flags.no_writes
+        {
+            context.full_databases.check(writer.db())?;
+        }
     }
     match context.script_replication() {
         ScriptReplication::Effects(supervisor) => {

@@ -162,7 +162,7 @@ impl Sink for Collector {
         self.protocol == Protocol::Resp3
     }
 
-    fn readable(&self, _: crate::Args<'_>) -> Option<crate::Readable> {
+    fn readable(&self, _: u16, _: crate::Args<'_>) -> Option<crate::Readable> {
         self.readable.clone()
     }
 

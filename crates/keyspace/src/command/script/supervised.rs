@@ -120,7 +120,7 @@ impl Supervised<'_, '_, '_> {
         if let Some(command) = command {
             // As in Redis, errors of the call itself come before the user's rights, and those before all others.
             if command.check_arity(args).is_ok() && !self.access.forbids(command) {
-                self.out.permits(args, true).inspect_err(|_| self.out.rejected(command))?;
+                self.out.permits(self.access.db, args, true).inspect_err(|_| self.out.rejected(command))?;
             }
             self.access.admit(command, args).inspect_err(|_| self.out.rejected(command))?;
             if let Some(owns) = self.access.context.owns
@@ -159,7 +159,7 @@ impl Supervised<'_, '_, '_> {
     fn run_on_data(&mut self, command: &Command, args: Args<'_>, reply: &mut Collector) -> Outcome {
         self.out.script_runs(command, args);
         if command.flags.has(Flags::SEARCHES) {
-            reply.readable = self.out.readable(args);
+            reply.readable = self.out.readable(self.access.db, args);
         }
         let Access { data, context, db, may_grow, .. } = &mut self.access;
         let mut is_long = |reader: &Reader<'_>| {
@@ -314,7 +314,7 @@ impl Host for Supervised<'_, '_, '_> {
         let on_data = self.access.lookup(arguments[0]).and_then(|command| command.resolve(arguments).ok());
         on_data
             .or_else(|| self.out.server_command(arguments))
-            .map(|_| self.out.permits(arguments, false).is_ok())
+            .map(|_| self.out.permits(self.access.db, arguments, false).is_ok())
     }
 
     fn format_number(&mut self, number: f64) -> String {

@@ -70,7 +70,7 @@ pub(super) fn run(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> Ou
         return Err(IN_ONE_SHARD);
     }
     let search = Search::parse(args, reader.keyspace().rules.level)?;
-    search.write(search.find(reader, Room::of(reader), out.readable(args))?, out);
+    search.write(search.find(reader, Room::of(reader), out.readable(reader.db(), args))?, out);
     Ok(())
 }
 
@@ -92,9 +92,11 @@ pub(super) fn part(reader: &Reader<'_>, args: Args<'_>, out: &mut dyn Sink) -> O
         bytes[slot.index() / 8] |= 1 << (slot.index() % 8);
     }
     let request = &args[2..];
-    for found in
-        Search::parse(request, reader.keyspace().rules.level)?.find(reader, room, out.readable(request))?
-    {
+    for found in Search::parse(request, reader.keyspace().rules.level)?.find(
+        reader,
+        room,
+        out.readable(reader.db(), request),
+    )? {
         found.pack(&mut bytes);
     }
     out.bulk(&bytes);

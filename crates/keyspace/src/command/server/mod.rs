@@ -29,6 +29,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .categories("dangerous keyspace")
         .refused_in_cluster(|_| Some(Error::new("ERR SWAPDB is not allowed in cluster mode")))
         .leaves_database(|_, _| Some("SWAPDB"))
+        .database_arguments(|_| 1..3)
         .usage("index1 index2")
         .about("server", "4.0.0", "Exchanges the contents of two databases"),
     Command::new("memory", -2, Run::Container).subcommands(&[memory::USAGE]),

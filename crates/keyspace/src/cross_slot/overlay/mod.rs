@@ -108,7 +108,9 @@ impl Overlay {
     pub fn limit(&mut self, source: &Keyspace, budget: Budget, is_full: Option<Error>) {
         self.follow_size_of(source);
         self.workspace.keyspace.budget = budget;
-        self.workspace.is_full = is_full.or_else(|| self.workspace.keyspace.out_of_memory());
+        self.workspace.is_full = is_full
+            .or_else(|| self.workspace.keyspace.out_of_memory())
+            .or(source.full_databases().check(0).err());
     }
 
     fn follow_size_of(&mut self, source: &Keyspace) {

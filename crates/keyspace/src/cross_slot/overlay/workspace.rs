@@ -106,7 +106,7 @@ impl Workspace {
             admitted: None,
             clock_ahead_ms: None,
             may_rewrite: false,
-            spare_counters: Default::default(),
+            spare_counters: (Arc::new(ReadCounters::new(1)), Arc::default()),
         }
     }
 

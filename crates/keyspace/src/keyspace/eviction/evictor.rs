@@ -1,77 +1,70 @@
-//! Chooses victims on the leader.
+//! Chooses victims on the leader: first in each database that exceeds its quota, and then for the limit of the shard.
 //!
-//! It looks at `maxmemory-samples` keys for each victim, for many victims at a time, and keeps the worst in a pool. Samples are runs of neighbours
-//! in the tables, which begin at a random key. Where few keys have a deadline, they come from the index of deadlines instead.
+//! The scores of different policies cannot be compared. So each policy frees a part of the shard's excess, in proportion
+//! to the bytes that it could evict, and the databases that have the same policy compete by score.
 
-use super::{Mark, Order, Policy};
+use super::pool::{Candidate, Chosen, Sampler, Scope};
+use super::{Mark, Order, Quota};
 use crate::{
-    Keyspace, SLOTS, Slot,
+    Keyspace, Slot,
     access::random::SplitMix64,
-    keyspace::{
-        database::Locator,
-        table::{AccessClock, Record},
-        totals::Tally,
-    },
+    keyspace::{table::Record, totals::Tally},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::atomic::Ordering,
 };
 
-/// Victims that the pool gets at a time, and the part of all keys that they are at most.
-const POOL: usize = 64;
-const POOL_PART: usize = 64;
-/// Length of a run of neighbours.
-const RUN: usize = 16;
-/// Number of all keys for each one with a deadline, above which the index finds these faster than the tables.
-const SPARSE: usize = 16;
-/// Most slots that a sample of the index passes for each victim.
-const WALKED: usize = 64;
 /// Samples in a row without a new victim after which an entry goes without more.
 const FRUITLESS: usize = 8;
+/// The parts in which an excess is divided among several policies.
+const SHARES: u64 = 16;
 
 /// The victims of an entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Choice {
     /// The argument of [`Keyspace::evict`]; empty for none.
     pub victims: Vec<u8>,
-    /// The data stay above their limit, and the policy has no further key.
-    pub is_exhausted: bool,
-    /// The data stay above their limit, and the next entry will find more victims.
+    /// The data stay above a limit, and the next entry may find more victims.
     pub is_behind: bool,
 }
 
 /// A leader's candidates for eviction, and its victims that are not applied yet.
 #[derive(Debug, Default)]
 pub struct Evictor {
-    /// The worst is the last.
-    pool: Vec<Candidate>,
-    policy: Policy,
-    /// For each choice that is not applied yet: the hashes of its victims, and their bytes.
-    in_flight: VecDeque<(Vec<u64>, u64)>,
-    chosen: BTreeSet<u64>,
+    /// The worst candidate of a scope is its last.
+    pools: Vec<(Scope, Vec<Candidate>)>,
+    /// The victims of each choice that is not applied yet.
+    in_flight: VecDeque<Vec<Victim>>,
+    chosen: Chosen,
+    /// The sum of those victims, by database.
+    leaving: Vec<Leaving>,
     /// The number of evictions that the keyspace had applied at the last choice.
     applied: u64,
 }
 
 #[derive(Debug)]
-struct Candidate {
-    /// The higher, the sooner it goes.
-    score: u64,
+struct Victim {
     db: u16,
-    at: Locator,
-    /// As it was in the sample. A key that was used since is no candidate any more.
-    used: AccessClock,
+    hash: u64,
+    bytes: u64,
 }
 
-/// The numbers of keys in one look at the tables.
-struct Sampling {
-    /// Keys to look at.
-    samples: usize,
-    /// Candidates to keep.
-    wanted: usize,
-    /// Keys of all databases that the policy may evict.
-    evictable: usize,
+#[derive(Clone, Copy, Debug, Default)]
+struct Leaving {
+    keys: usize,
+    bytes: u64,
+}
+
+/// A choice that is being made.
+struct Draft<'a> {
+    keyspace: &'a Keyspace,
+    most_victims: usize,
+    now_ms: u64,
+    random: SplitMix64,
+    marks: Vec<u8>,
+    victims: Vec<Victim>,
+    remaining: Remaining,
 }
 
 /// The keys that a choice leaves in small slots. The last one also frees the memory of its slot.
@@ -92,8 +85,8 @@ impl Remaining {
 }
 
 impl Evictor {
-    /// Chooses keys that bring the data down to `limit` accounted bytes, together with the earlier choices that are still on their way.
-    /// `is_settled` says that there are none of those. It chooses at most `most_victims`.
+    /// Chooses keys that bring each database down to its quota and the data down to `limit` accounted bytes, together with the earlier
+    /// choices that are still on their way. `is_settled` says that there are none of those. It chooses at most `most_victims`.
     pub fn choose(
         &mut self,
         keyspace: &Keyspace,
@@ -104,44 +97,105 @@ impl Evictor {
         seed: u64,
     ) -> Choice {
         self.forget_applied(keyspace, is_settled);
-        let policy = keyspace.rules.limits.eviction;
-        if std::mem::replace(&mut self.policy, policy) != policy || policy.order == Some(Order::Ttl) {
-            self.pool.clear();
+        self.leaving.resize(self.leaving.len().max(keyspace.databases().into()), Leaving::default());
+        // A key may have got a nearer deadline since.
+        self.pools.retain(|(scope, _)| scope.policy.order != Some(Order::Ttl));
+        let mut draft = Draft {
+            keyspace,
+            most_victims,
+            now_ms,
+            random: SplitMix64::new(seed),
+            marks: Vec::new(),
+            victims: Vec::new(),
+            remaining: Remaining::default(),
+        };
+        let mut is_short = false;
+        for Quota { db, bytes: quota } in keyspace.quotas() {
+            let scope = Scope { policy: *keyspace.limits().policy(db), only: Some(db) };
+            let staying = keyspace.database_bytes(db).saturating_sub(self.leaving[usize::from(db)].bytes);
+            let excess = staying.saturating_sub(quota);
+            is_short |= scope.policy.order.is_some() && self.free(&mut draft, scope, excess) < excess;
         }
-        let leaving: u64 = self.in_flight.iter().map(|(_, bytes)| bytes).sum();
+        let leaving: u64 = self.leaving.iter().map(|leaving| leaving.bytes).sum();
         let excess = keyspace.used_memory().saturating_sub(leaving).saturating_sub(limit);
-        let (evictable, mut random) = (keyspace.evictable().1, SplitMix64::new(seed));
-        let (mut victims, mut hashes, mut bytes, mut fruitless) = (Vec::new(), Vec::new(), 0, 0);
-        let mut remaining = Remaining::default();
-        while bytes < excess
-            && hashes.len() < most_victims
-            && self.chosen.len() < evictable
-            && fruitless < FRUITLESS
-        {
-            let Some(Candidate { db, at, used, .. }) = self.pool.pop() else {
-                self.fill_pool(keyspace, (evictable, hashes.len()), now_ms, &mut random);
+        is_short |= self.free_anywhere(&mut draft, excess) < excess;
+        let is_behind = is_short && !draft.victims.is_empty();
+        if !draft.victims.is_empty() {
+            self.in_flight.push_back(draft.victims);
+        }
+        Choice { victims: draft.marks, is_behind }
+    }
+
+    /// Adds victims of any database until they free `bytes`. Returns the bytes that they free.
+    fn free_anywhere(&mut self, draft: &mut Draft<'_>, bytes: u64) -> u64 {
+        let mut scopes = evictable_scopes(draft.keyspace);
+        let share = if scopes.len() > 1 { bytes.div_ceil(SHARES) } else { bytes };
+        let mut freed = 0;
+        while freed < bytes && !scopes.is_empty() {
+            let mut point = draft.random.draw() % scopes.iter().map(|(_, weight)| weight).sum::<u64>();
+            let mut index = 0;
+            while point >= scopes[index].1 {
+                point -= scopes[index].1;
+                index += 1;
+            }
+            let wanted = share.min(bytes - freed);
+            let found = self.free(draft, scopes[index].0, wanted);
+            if found < wanted {
+                scopes.swap_remove(index);
+            }
+            freed += found;
+        }
+        freed
+    }
+
+    /// The same within one scope.
+    fn free(&mut self, draft: &mut Draft<'_>, scope: Scope, bytes: u64) -> u64 {
+        let keyspace = draft.keyspace;
+        let leaving: usize = scope.databases(keyspace).map(|db| self.leaving[usize::from(db)].keys).sum();
+        let unchosen = scope.evictable_keys(keyspace).saturating_sub(leaving);
+        let most_victims = draft.most_victims.min(draft.victims.len() + unchosen);
+        let known = self.pools.iter().position(|(known, _)| known.is_same(&scope));
+        let mut pool = known.map(|index| self.pools.swap_remove(index).1).unwrap_or_default();
+        let mut freed = 0;
+        let mut fruitless = 0;
+        while freed < bytes && draft.victims.len() < most_victims && fruitless < FRUITLESS {
+            let Some(candidate) = pool.pop() else {
+                let Draft { now_ms, random, victims, .. } = draft;
+                let mut sampler = Sampler { keyspace, scope, chosen: &self.chosen, now_ms: *now_ms, random };
+                pool = sampler.candidates(victims.len());
                 fruitless += 1;
                 continue;
             };
-            let is_same = |(_, record): &(&[u8], Record<'_>)| {
-                *record.used == used && (!policy.is_volatile || record.deadline_ms.is_some())
-            };
-            let found = (db < keyspace.databases()).then(|| keyspace.tables(db).at(at).find(is_same));
-            if let Some((key, record)) = found.flatten()
-                && self.chosen.insert(at.hash)
-            {
-                Mark { db, at, number: record.sequence }.write(&mut victims);
-                hashes.push(at.hash);
-                bytes += remaining.remove(keyspace, db, at.slot, Tally::of(key, &record));
+            if let Some(victim_bytes) = self.add_victim(draft, &scope, &candidate) {
+                freed += victim_bytes;
                 fruitless = 0;
             }
         }
-        let (is_short, has_more) = (bytes < excess, self.chosen.len() < evictable);
-        if !hashes.is_empty() {
-            self.in_flight.push_back((hashes, bytes));
+        self.pools.push((scope, pool));
+        freed
+    }
+
+    /// Makes a candidate a victim, unless it was used or chosen since its sample. Returns the bytes that it frees.
+    fn add_victim(&mut self, draft: &mut Draft<'_>, scope: &Scope, candidate: &Candidate) -> Option<u64> {
+        let Candidate { db, at, ref used, .. } = *candidate;
+        let keyspace = draft.keyspace;
+        if !scope.contains(keyspace, db) {
+            return None;
         }
-        let is_behind = is_short && has_more && !victims.is_empty();
-        Choice { victims, is_exhausted: is_short && !has_more, is_behind }
+        let is_same = |(_, record): &(&[u8], Record<'_>)| {
+            record.used == used && (!scope.policy.is_volatile || record.deadline_ms.is_some())
+        };
+        let (key, record) = keyspace.tables(db).at(at).find(is_same)?;
+        if !self.chosen.insert(db, at.hash) {
+            return None;
+        }
+        Mark { db, at, number: record.sequence }.write(&mut draft.marks);
+        let bytes = draft.remaining.remove(keyspace, db, at.slot, Tally::of(key, &record));
+        draft.victims.push(Victim { db, hash: at.hash, bytes });
+        let leaving = &mut self.leaving[usize::from(db)];
+        leaving.keys += 1;
+        leaving.bytes += bytes;
+        Some(bytes)
     }
 
     fn forget_applied(&mut self, keyspace: &Keyspace, is_settled: bool) {
@@ -149,109 +203,30 @@ impl Evictor {
         let over = applied.wrapping_sub(std::mem::replace(&mut self.applied, applied));
         if is_settled || over >= self.in_flight.len() as u64 {
             self.in_flight.clear();
-            return self.chosen.clear();
+            self.leaving.clear();
+            self.chosen = Chosen::default();
+            return;
         }
-        for hash in self.in_flight.drain(..over as usize).flat_map(|(hashes, _)| hashes) {
-            self.chosen.remove(&hash);
+        for Victim { db, hash, bytes } in self.in_flight.drain(..over as usize).flatten() {
+            self.chosen.remove(db, hash);
+            let leaving = &mut self.leaving[usize::from(db)];
+            leaving.keys -= 1;
+            leaving.bytes -= bytes;
         }
-    }
-
-    /// `so_far` is the number of victims of the present choice.
-    fn fill_pool(
-        &mut self,
-        keyspace: &Keyspace,
-        (evictable, so_far): (usize, usize),
-        now_ms: u64,
-        random: &mut SplitMix64,
-    ) {
-        let policy = self.policy;
-        let mut wanted = match policy.order {
-            // Each walk begins at the nearest deadline, so they get longer.
-            Some(Order::Ttl) => so_far.max(RUN),
-            _ => (evictable / POOL_PART).clamp(1, POOL),
-        };
-        for db in 0..keyspace.touched as u16 {
-            let own = keyspace.evictable_in(db, &policy);
-            if own == 0 {
-                continue;
-            }
-            // The database's part of the samples, rounded at random.
-            let share = |samples: usize, random: u64| {
-                (samples * own + (random % evictable as u64) as usize) / evictable
-            };
-            let database = &keyspace.databases[usize::from(db)];
-            let is_unchosen = |(_, at): &(u64, Locator)| !self.chosen.contains(&at.hash);
-            let candidate = |(_, at): (u64, Locator), random: &mut SplitMix64| {
-                let (deadline_ms, used) = database
-                    .tables()
-                    .at(at)
-                    .find_map(|(_, record)| Some((record.deadline_ms?, record.used)))?;
-                let score = match policy.order {
-                    Some(Order::Ttl) => u64::MAX - deadline_ms,
-                    _ => score(&policy, used, now_ms, random),
-                };
-                Some(Candidate { score, db, at, used: used.clone() })
-            };
-            if policy.order == Some(Order::Ttl) {
-                let unchosen = database.deadlines().filter(is_unchosen);
-                self.pool.extend(unchosen.filter_map(|due| candidate(due, random)).take(wanted));
-            } else if policy.is_volatile && own * SPARSE < keyspace.len(db) {
-                wanted = wanted.max(own.min(SLOTS.into()) / WALKED);
-                let step = own / share(wanted * policy.samples, random.draw()).clamp(1, own);
-                let first = (random.draw() % step as u64) as usize;
-                let unchosen = database.sample_deadlines(first, step).into_iter().filter(is_unchosen);
-                self.pool.extend(unchosen.filter_map(|due| candidate(due, random)));
-            } else {
-                let samples = share((wanted * policy.samples).max(RUN), random.draw()).min(own);
-                self.sample_tables(keyspace, db, Sampling { samples, wanted, evictable }, now_ms, random);
-            }
-        }
-        self.pool.sort_unstable_by_key(|candidate| candidate.score);
-        self.pool.drain(..self.pool.len().saturating_sub(wanted));
-    }
-
-    /// Looks at runs of neighbours in a database, and adds the worst keys to the pool.
-    fn sample_tables(
-        &mut self,
-        keyspace: &Keyspace,
-        db: u16,
-        Sampling { samples, wanted, evictable }: Sampling,
-        now_ms: u64,
-        random: &mut SplitMix64,
-    ) {
-        let (policy, mut found) = (self.policy, Vec::with_capacity(samples + RUN));
-        for _ in 0..samples * SPARSE {
-            if found.len() >= samples {
-                break;
-            }
-            keyspace.tables(db).sample([random.draw(), random.draw()], RUN, &mut |slot, sample| {
-                if !policy.is_volatile || sample.record().deadline_ms.is_some() {
-                    found.push((score(&policy, sample.used(), now_ms, random), slot, sample));
-                }
-            });
-        }
-        if self.chosen.len() * RUN > evictable {
-            // Otherwise the worst of a sample may all be on their way already.
-            found.retain(|(.., sample)| !self.chosen.contains(&keyspace.hash.of(sample.key())));
-        }
-        if found.len() > wanted {
-            found.select_nth_unstable_by_key(wanted, |(score, ..)| !score);
-            found.truncate(wanted);
-        }
-        self.pool.extend(found.into_iter().map(|(score, slot, sample)| {
-            let at = Locator { slot, hash: keyspace.hash.of(sample.key()) };
-            Candidate { score, db, at, used: sample.used().clone() }
-        }));
     }
 }
 
-/// How soon a key should go. Chance decides between equals.
-fn score(policy: &Policy, used: &AccessClock, now_ms: u64, random: &mut SplitMix64) -> u64 {
-    let idle = u64::from(used.idle_seconds(now_ms));
-    let rank = match policy.order {
-        Some(Order::Lru | Order::Lrm) => idle,
-        Some(Order::Lfu) => u64::from(u8::MAX - used.frequency(policy, now_ms)) << 24 | idle,
-        _ => 0,
-    };
-    rank << 32 | random.draw() >> 32
+/// One scope for each policy that has keys to evict, with the bytes of those keys.
+fn evictable_scopes(keyspace: &Keyspace) -> Vec<(Scope, u64)> {
+    let mut scopes: Vec<(Scope, u64)> = Vec::new();
+    for db in 0..keyspace.touched as u16 {
+        let bytes = keyspace.evictable_bytes_in(db);
+        let scope = Scope { policy: *keyspace.limits().policy(db), only: None };
+        match scopes.iter_mut().find(|(known, _)| known.is_same(&scope)) {
+            Some((_, sum)) => *sum += bytes,
+            None if bytes > 0 => scopes.push((scope, bytes)),
+            None => {}
+        }
+    }
+    scopes
 }

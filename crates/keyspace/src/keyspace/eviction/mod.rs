@@ -1,16 +1,20 @@
 //! Eviction: the leader [chooses](Evictor) victims by its own knowledge of their use, and every replica removes those that the log names.
 //!
-//! Contract: the log names a key by its position and its change sequence, so a key that has changed since it was chosen stays. The log also
-//! carries counters that reads have raised, so that the next leader knows what is hot. Those are not part of the replicated state.
+//! Contract: the log names a key by its position and its change sequence, so a key that has changed since it was chosen stays, and so
+//! does one that the policy of its database protects by then. The log also carries counters that reads have raised, so that the next leader knows
+//! what is hot. Those are not part of the replicated state.
 
+mod databases;
 mod evictor;
 mod policy;
+mod pool;
 
+pub use databases::{DatabaseUsage, FullDatabases, Quota};
 pub use evictor::{Choice, Evictor};
 pub use policy::{Order, POLICIES, Policy};
 
 use crate::{
-    Key, Keyspace, Slot,
+    Feature, FeatureLevel, Key, Keyspace, Slot,
     access::random::SplitMix64,
     argv,
     keyspace::{
@@ -77,13 +81,14 @@ impl Keyspace {
         for marks in self.marks(victims)?.chunks(FETCHED) {
             self.fetch_marks(marks);
             for &Mark { db, at, number } in marks {
-                if self.is_locked(db, at.slot) {
+                if self.is_locked(db, at.slot) || self.protects(db, at) {
                     continue;
                 }
                 self.before_eviction(db, at, number);
                 if !self.databases[usize::from(db)].remove_unchanged(at, number, sequence, &mut key) {
                     continue;
                 }
+                self.reads.of(db).evicted_keys.fetch_add(1, Ordering::Relaxed);
                 self.waiters.changed(db, &key, None);
                 self.note(db, sequence, &Change::of("evicted", &key));
                 self.record_removal(db, Key { bytes: &key, at });
@@ -95,21 +100,35 @@ impl Keyspace {
         if evicted > 0 {
             self.sequence = sequence;
         }
-        self.reads.evicted_keys.fetch_add(evicted, Ordering::Relaxed);
         self.reads.evictions.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
+    /// Whether a policy that has changed since the leader's choice keeps the key at this position.
+    #[inline]
+    fn protects(&self, db: u16, at: Locator) -> bool {
+        let policy = self.limits().policy(db);
+        let has_no_ttl = || self.tables(db).at(at).any(|(_, record)| record.deadline_ms.is_none());
+        self.rules.level.supports(Feature::DatabaseLimits)
+            && (policy.order.is_none() || policy.is_volatile && has_no_ttl())
+    }
+
     /// Counts a use of a key under an LFU policy. Returns its counter if that has risen.
-    pub(crate) fn count_frequency(&self, record: &Record<'_>, at: Locator, now_ms: u64) -> Option<u8> {
-        let random =
-            SplitMix64::new(at.hash ^ self.reads.hits.load(Ordering::Relaxed) ^ self.sequence << 32).draw();
-        record.used.count(&self.rules.limits.eviction, now_ms, random)
+    pub(crate) fn count_frequency(
+        &self,
+        record: &Record<'_>,
+        db: u16,
+        at: Locator,
+        now_ms: u64,
+    ) -> Option<u8> {
+        let hits = self.reads.of(db).hits.load(Ordering::Relaxed);
+        let random = SplitMix64::new(at.hash ^ hits ^ self.sequence << 32).draw();
+        record.used.count(self.limits().policy(db), now_ms, random)
     }
 
     /// Like [`count_frequency`](Self::count_frequency) for a read, of which the other replicas know nothing.
     pub(crate) fn count_read(&self, record: &Record<'_>, db: u16, at: Locator, now_ms: u64) {
-        if let Some(counter) = self.count_frequency(record, at, now_ms)
+        if let Some(counter) = self.count_frequency(record, db, at, now_ms)
             && let Ok(mut hints) = self.reads.hints.try_lock()
             && hints.len() < HINT_BYTES
         {
@@ -131,26 +150,11 @@ impl Keyspace {
             self.fetch_marks(marks);
             for mark in marks {
                 for (_, record) in self.tables(mark.db).at(mark.at) {
-                    let own = record.used.frequency(&self.rules.limits.eviction, now_ms);
+                    let own = record.used.frequency(self.limits().policy(mark.db), now_ms);
                     record.used.set_frequency(own.max(u8::try_from(mark.number).unwrap_or(u8::MAX)), now_ms);
                 }
             }
         }
         Ok(())
-    }
-
-    /// Number of keys in all databases, and of those that the policy may evict.
-    pub fn evictable(&self) -> (usize, usize) {
-        let policy = &self.rules.limits.eviction;
-        let count = |(keys, evictable), db| (keys + self.len(db), evictable + self.evictable_in(db, policy));
-        (0..self.touched as u16).fold((0, 0), count)
-    }
-
-    fn evictable_in(&self, db: u16, policy: &Policy) -> usize {
-        match policy.order {
-            None => 0,
-            Some(_) if policy.is_volatile => self.expiring(db),
-            Some(_) => self.len(db),
-        }
     }
 }

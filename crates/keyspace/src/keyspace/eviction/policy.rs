@@ -1,5 +1,7 @@
 //! The settings of eviction.
 
+use crate::Tally;
+
 /// The values of `maxmemory-policy`. The number of a name is persisted.
 pub const POLICIES: &[&str] = &[
     "volatile-lru",
@@ -31,7 +33,7 @@ pub enum Order {
     Ttl,
 }
 
-/// How keys are evicted. No effect of a command depends on it.
+/// How keys are evicted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Policy {
     /// `None` for `noeviction`.
@@ -59,6 +61,37 @@ impl Policy {
             _ => None,
         };
         Policy { order, is_volatile: keys == "volatile", samples: 5, log_factor: 10, decay_minutes: 1 }
+    }
+
+    /// The name of its order and its keys in [`POLICIES`].
+    pub fn name(&self) -> &'static str {
+        let is_same = |number: &usize| Policy::numbered(*number).ranks_like(self);
+        POLICIES[(0..POLICIES.len()).find(is_same).unwrap_or(NO_EVICTION)]
+    }
+
+    /// Whether both evict the same kind of keys, by scores that can be compared.
+    pub(crate) fn ranks_like(&self, other: &Policy) -> bool {
+        self.order == other.order && self.is_volatile == other.is_volatile
+    }
+
+    /// The counted keys that it may evict.
+    #[inline]
+    pub(crate) fn evictable_keys(&self, tally: Tally) -> usize {
+        match self.order {
+            None => 0,
+            Some(_) if self.is_volatile => tally.expiring,
+            Some(_) => tally.keys,
+        }
+    }
+
+    /// The allocated bytes that their eviction would free.
+    #[inline]
+    pub(crate) fn evictable_bytes(&self, tally: Tally) -> u64 {
+        match self.order {
+            None => 0,
+            Some(_) if self.is_volatile => tally.volatile,
+            Some(_) => tally.allocated,
+        }
     }
 
     /// Whether keys have counters of their uses.

@@ -116,7 +116,7 @@ impl Sink for Client {
     fn called(&mut self, called: Called<'_>) {
         self.notes.push(format!("called {} {}", called.command.name, called.error.is_some()));
     }
-    fn permits(&mut self, args: Args<'_>, _: bool) -> Outcome {
+    fn permits(&mut self, _: u16, args: Args<'_>, _: bool) -> Outcome {
         if args.contains(&&b"secret"[..]) { Err(Error::new("NOPERM secret")) } else { Ok(()) }
     }
     fn wants_misses(&self) -> bool {

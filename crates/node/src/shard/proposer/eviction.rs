@@ -6,6 +6,24 @@ use super::Proposer;
 use super::submission::Submission;
 use kvorum_cluster::{EntryBuilder, FeatureLevel};
 use kvorum_keyspace::Choice;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long writes wait for the caches of other shards to shrink. It outlasts an election there.
+const DISPLACEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often waiting writes check again.
+pub(super) const DISPLACEMENT_POLL: Duration = Duration::from_millis(5);
+
+/// Whether other shards have made room for this shard's protected data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Displacement {
+    Done,
+    /// Writes wait.
+    Pending,
+    /// Writes that may grow the data are rejected, so that the others can run.
+    Overdue,
+}
 
 /// The victims of an entry without writes. Clients wait behind it, so a lowered limit is reached in small steps.
 pub(super) const STEP_VICTIMS: usize = 500;
@@ -55,13 +73,42 @@ impl Proposer {
         if with_uses && replica.memory.counts_uses() {
             eviction.uses = replica.with(|machine| machine.keyspace().take_hints());
         }
-        if replica.memory.bytes() > limit {
+        let is_over = replica.memory.bytes() > limit || replica.memory.is_over_quota();
+        if is_over && self.has_current_policies() {
             let (now_ms, seed) = (replica.clock.now_ms(), self.environment.draw());
             eviction.choice = replica.with(|machine| {
                 self.evictor.lock().choose(machine.keyspace(), limit, most_victims, is_alone, now_ms, seed)
             });
         }
-        replica.memory.set_exhausted(eviction.choice.is_exhausted);
         eviction
+    }
+
+    /// A new `maxmemory` applies at once, but the policies that came with it only after an entry. Until then, a victim
+    /// may be a key that the operator has just protected.
+    fn has_current_policies(&self) -> bool {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::EvictsBeforeProtection) {
+            return true;
+        }
+        let Some(view) = self.views.current() else { return false };
+        let topology = &view.topology;
+        topology.version <= self.settled.load(Ordering::Relaxed)
+            || self.replica.with(|machine| {
+                let last = machine.configured();
+                last.is_some_and(|last| {
+                    last.version >= topology.version || topology.has_policies_of(&last.settings)
+                })
+            })
+    }
+
+    pub(super) fn displacement(&self) -> Displacement {
+        let mut since = self.displacing_since.lock();
+        if !self.replica.memory.awaits_other_shards() {
+            *since = None;
+            return Displacement::Done;
+        }
+        let now = self.environment.now();
+        let waited = now.saturating_sub(*since.get_or_insert(now));
+        if waited < DISPLACEMENT_TIMEOUT { Displacement::Pending } else { Displacement::Overdue }
     }
 }

@@ -84,6 +84,8 @@ pub(crate) struct Proposer {
     /// Number of entries since the last one with batches of several clients.
     pub(crate) unshared: AtomicU32,
     pub(crate) evictor: parking_lot::Mutex<Evictor>,
+    /// Since when the protected data wait for other shards to evict.
+    pub(crate) displacing_since: parking_lot::Mutex<Option<Duration>>,
 }
 
 /// The header of an entry that this leader proposes now.
@@ -171,8 +173,9 @@ impl Proposer {
 
     /// Whether an entry must reject all commands that may grow the data, whatever its budget allows.
     fn is_out_of_memory(&self) -> bool {
-        self.capacity.is_memory_short(|| self.group.borrow_status().clone())
-            && !self.replica.memory.evicts_when_short()
+        let is_short = self.capacity.is_memory_short(|| self.group.borrow_status().clone());
+        is_short && !self.replica.memory.evicts_when_short()
+            || self.displacement() == eviction::Displacement::Overdue
     }
 
     /// The budget of the next entry, and the error of all its commands that may grow the data.

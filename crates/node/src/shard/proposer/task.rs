@@ -1,7 +1,7 @@
 //! The proposer's task. It owns the queues and timers, and performs the actions of the [`Scheduler`].
 
 use super::entry::{self, Completion, InFlight};
-use super::eviction::STEP_VICTIMS;
+use super::eviction::{DISPLACEMENT_POLL, Displacement, STEP_VICTIMS};
 use super::lock_queue::LockQueue;
 use super::revocations::Revocations;
 use super::scheduler::{Action, EntryPlan, Event, Scheduler, ShardView, TICK_INTERVAL, TimerChanges};
@@ -138,6 +138,7 @@ impl ProposerTask {
         let holds_batches = holds_locks || !self.lock_queue.held().is_empty();
         self.proposer.replica.epochs.set_contended(holds_locks);
         let polls_log = is_draining && self.in_flight.is_empty();
+        let awaits_room = !self.waiting.is_empty() && self.proposer.replica.memory.awaits_other_shards();
         Some(tokio::select! {
             biased;
             Some(completion) = self.in_flight.next() => self.complete(completion),
@@ -159,6 +160,7 @@ impl ProposerTask {
             // The async block avoids creating a timer while this branch is disabled.
             () = async { sleep(DRAIN_INTERVAL).await }, if polls_log => Event::Woken,
             () = async { sleep(OVERDUE_INTERVAL).await }, if holds_batches => Event::Woken,
+            () = async { sleep(DISPLACEMENT_POLL).await }, if awaits_room => Event::Woken,
             () = self.proposer.replica.leads.notified(), if !is_leader => Event::Woken,
             () = self.proposer.replica.tick_wanted.notified(), if may_tick => Event::TickRequested,
             () = async { sleep(WAKE_INTERVAL).await }, if may_tick && self.proposer.replica.has_wakeups() => Event::TickRequested,
@@ -343,6 +345,10 @@ impl ShardView for LiveShard<'_> {
 
     fn is_eviction_behind(&self) -> bool {
         self.proposer.replica.memory.is_eviction_behind()
+    }
+
+    fn awaits_other_shards(&self) -> bool {
+        self.proposer.displacement() == Displacement::Pending
     }
 
     fn tolerates_eviction_lag(&self, bytes: u64) -> bool {

@@ -121,7 +121,9 @@ impl Shard {
         let check = |machine: &ShardMachine| {
             let keyspace = machine.keyspace();
             let prepared_bytes = machine.rounds().memory_bytes();
-            let is_full = grows_split && keyspace.used_memory() + prepared_bytes >= limit_bytes;
+            let is_full = grows_split
+                && (keyspace.used_memory() + prepared_bytes >= limit_bytes
+                    || keyspace.full_databases().check(0).is_err());
             if is_full
                 || keyspace.check_writable().is_err()
                 || prepared_bytes > PREPARED_BYTES

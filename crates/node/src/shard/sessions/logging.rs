@@ -56,7 +56,7 @@ impl<'a> BatchLog<'a> {
                 parts += 1;
             } else if item.command.transaction {
                 // Followers do not know which keys the user may read.
-                is_withheld |= has_label_query(&item, |query| out.readable(query).is_some());
+                is_withheld |= has_label_query(&item, |query| out.readable(item.db, query).is_some());
             }
         }
         let run = self.batch.run();

@@ -307,6 +307,7 @@ impl ApplyObserver for Replies<'_, '_> {
         out.waits(Waits {
             id,
             command: item.command,
+            db: item.db,
             packed: item.packed.to_vec(),
             revoker,
             timeout,

@@ -27,6 +27,8 @@ pub(crate) struct Overview {
     pub(crate) shards: Vec<ShardRow>,
     /// The pinned databases, including empty ones.
     pub(crate) databases: Databases,
+    /// The size, the limits and the use of each database that has keys or a quota.
+    pub(crate) database_sizes: Vec<kvorum_monitoring::DatabaseSize>,
     /// Descriptions of the pending replica changes.
     pub(crate) to_do: Vec<String>,
     /// The operator's choices of placement.
@@ -196,6 +198,7 @@ impl From<ClusterStatus> for Overview {
             servers,
             shards,
             databases: status.databases,
+            database_sizes: serde_json::from_value(status.database_sizes.into()).unwrap_or_default(),
             to_do: status.to_do,
             choices: status.choices,
             wanted_replicas: status.wanted_replicas.unwrap_or(kvorum_cluster::DEFAULT_REPLICAS).into(),

@@ -33,7 +33,7 @@ pub(crate) struct MoveArgs {
     /// Migration bandwidth limit in bytes per second, such as 20mb; at least 10k [default: unlimited]
     #[arg(long, value_name = "BYTES", value_parser = bandwidth)]
     bandwidth: Option<u64>,
-    /// Evict keys according to maxmemory-policy if the slots would not fit otherwise
+    /// Evict keys that their database's policy allows if the slots would not fit otherwise
     #[arg(long)]
     allow_eviction: bool,
     /// Show the plan without applying it

@@ -82,7 +82,7 @@ fn table(overview: &Overview) -> String {
         }
     }
     columns(&mut text, &["shard", "slots", "term", "replica", "role", "applied", "lag"], rows);
-    databases(&mut text, &overview.databases);
+    databases(&mut text, &overview.databases, &overview.database_sizes);
     text.push_str(&super::placement::describe(&overview.choices));
     for line in to_do.iter().chain(upgrade) {
         let _ = write!(text, "\n{line}");
@@ -164,6 +164,7 @@ mod tests {
             upgrade: None,
             problems: None,
             rejected_selects: Vec::new(),
+            database_sizes: Vec::new(),
         }
     }
 

@@ -129,7 +129,7 @@ fn shards(overview: &Overview, out: &mut String) {
 }
 
 fn databases(overview: &Overview, out: &mut String) {
-    output::databases(out, &overview.databases);
+    output::databases(out, &overview.databases, &overview.database_sizes);
 }
 
 fn migration(progress: &MigrationProgress) -> String {

@@ -69,6 +69,8 @@ async fn children_start_before_the_cluster_and_drain_when_their_input_closes() -
     client.expect("INCR n => QUEUED").await?;
     drop(child.process.stdin.take());
     wait::until("the port is closed", async || Connection::open(&child.address).await.is_err()).await?;
+    kill_process(Pid::from_child(&child.process), Signal::INT)?;
+    client.expect("PING => QUEUED").await?;
     client.expect("EXEC => (integer) 3").await?;
     let status = wait::until("the child exits", async || child.process.try_wait().ok().flatten()).await?;
     ensure!(status.success(), "{status}");

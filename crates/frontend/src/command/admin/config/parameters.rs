@@ -83,7 +83,11 @@ fn value_in_cluster(context: PortContext<'_>, setting: &ClusterSetting) -> Setti
             context.replica.inspect(|replica| settings.follow(&replica.view().topology));
             SettingValue::Number(settings.notify_keyspace_events.get().0.into())
         }
-        name if matches!(setting.unit, Unit::Series(_) | Unit::ErrorRate | Unit::ImportMode) => {
+        name if matches!(
+            setting.unit,
+            Unit::Series(_) | Unit::ErrorRate | Unit::ImportMode | Unit::PerDatabase(_)
+        ) =>
+        {
             let changed =
                 context.replica.and_then(|replica| replica.view().topology.settings.get(name).cloned());
             changed.unwrap_or_else(|| setting.default_value())

@@ -39,7 +39,7 @@ impl Sink for Client {
         publish(channel: &[u8], message: &[u8], sharded: bool);
     }
 
-    fn readable(&self, _: Args<'_>) -> Option<Readable> {
+    fn readable(&self, _: u16, _: Args<'_>) -> Option<Readable> {
         Some(Rc::new(|_| false))
     }
 }

@@ -170,6 +170,8 @@ pub(super) trait ShardView {
     fn has_expiration_backlog(&self) -> bool;
     fn data_bytes(&self) -> u64;
     fn is_eviction_behind(&self) -> bool;
+    /// Whether writes wait for the caches of other shards to shrink.
+    fn awaits_other_shards(&self) -> bool;
     /// Whether the data can grow by `bytes` before eviction reacts.
     fn tolerates_eviction_lag(&self, bytes: u64) -> bool;
     fn redo_offset(&self) -> u64;
@@ -346,7 +348,7 @@ impl Scheduler {
 
     /// Decides whether the waiting batches, which need an entry, get it now.
     fn schedule_entry(&mut self, shard: &impl ShardView) -> Action {
-        if self.is_throttled(shard) {
+        if self.is_throttled(shard) || shard.awaits_other_shards() && shard.is_leader() {
             return Action::Wait;
         }
         let plan = shard.next_entry();

@@ -27,6 +27,7 @@ struct FakeShard {
     has_expired_keys: bool,
     scripts_only_read: bool,
     is_eviction_behind: bool,
+    awaits_other_shards: bool,
     is_nearly_full: bool,
     has_evictable_keys: bool,
     data_bytes: u64,
@@ -72,6 +73,9 @@ impl ShardView for FakeShard {
     }
     fn is_eviction_behind(&self) -> bool {
         self.is_eviction_behind
+    }
+    fn awaits_other_shards(&self) -> bool {
+        self.awaits_other_shards
     }
     fn tolerates_eviction_lag(&self, _: u64) -> bool {
         !self.is_nearly_full
@@ -316,6 +320,15 @@ fn writes_alternate_with_eviction_while_it_is_behind() {
 }
 
 #[test]
+fn writes_wait_until_other_shards_have_made_room() {
+    let mut model = Model::default();
+    model.shard.awaits_other_shards = true;
+    assert_eq!(model.submit(&[Write]), []);
+    model.shard.awaits_other_shards = false;
+    assert_eq!(model.send(Event::Woken), [Action::Propose(Commands(1))]);
+}
+
+#[test]
 fn the_proposer_lingers_after_a_slow_shared_entry() {
     let mut model = Model::default();
     model.submit(&[Write; ENTRY_BATCHES]);
@@ -441,6 +454,7 @@ fn random_step(model: &mut Model, random: &mut Random) {
         has_expired_keys: random.chance(30),
         scripts_only_read: random.chance(30),
         is_eviction_behind: random.chance(20),
+        awaits_other_shards: random.chance(5),
         is_nearly_full: random.chance(20),
         has_evictable_keys: random.chance(50),
         data_bytes: random.below(100),

@@ -1,5 +1,9 @@
 //! Settings of the whole cluster. The meta group's log has their values, so all servers have the same ones.
 
+mod databases;
+
+pub use databases::{DatabaseValue, DatabaseValues, InvalidDatabaseValues};
+
 use crate::{BASE_LEVEL, Feature, FeatureLevel, Layout, Mode, VERSION};
 use kvorum_keyspace::{
     ClockOffset, EncodingLimits, ErrorRate, FilterSettings, IdempotencyWindow, ImportScope, Order, POLICIES,
@@ -47,6 +51,8 @@ pub enum Unit {
     ErrorRate,
     /// 0, 1 for all keys, or the text of an [`ImportScope`].
     ImportMode,
+    /// The canonical text of [`DatabaseValues`].
+    PerDatabase(DatabaseValue),
     /// Anything else.
     Count,
 }
@@ -91,6 +97,10 @@ pub const MAX_MEMORY: &str = "maxmemory";
 
 /// The number of the [policy](POLICIES) of eviction.
 pub const MAX_MEMORY_POLICY: &str = "maxmemory-policy";
+/// The databases that have a policy of their own.
+pub const DATABASE_POLICY: &str = "database-maxmemory-policy";
+/// The databases that have a quota.
+pub const DATABASE_MAX_MEMORY: &str = "database-maxmemory";
 const SAMPLES: &str = "maxmemory-samples";
 const LOG_FACTOR: &str = "lfu-log-factor";
 const DECAY_TIME: &str = "lfu-decay-time";
@@ -304,6 +314,22 @@ pub const SETTINGS: &[ClusterSetting] = &[
              `volatile-lrm`, `volatile-random` and `volatile-ttl` evict keys with a TTL",
         )
     },
+    of_feature(
+        Feature::DatabaseLimits,
+        DATABASE_POLICY,
+        Unit::PerDatabase(DatabaseValue::Policy),
+        0,
+        "Eviction policies of single databases, such as `0=allkeys-lfu,1=noeviction`. The others use \
+         `maxmemory-policy`",
+    ),
+    of_feature(
+        Feature::DatabaseLimits,
+        DATABASE_MAX_MEMORY,
+        Unit::PerDatabase(DatabaseValue::Bytes),
+        0,
+        "Data limits of single databases per shard, such as `1=2gb,2=500mb`. Above its limit, a database evicts \
+         its own keys or returns `OOM`, as its policy says",
+    ),
     ClusterSetting {
         range: 1..=64,
         ..of_feature(Feature::Eviction, SAMPLES, Unit::Count, 5, "Number of keys sampled per eviction")
@@ -610,6 +636,7 @@ impl ClusterSetting {
         match self.unit {
             Unit::Series(setting) => SettingValue::Text(SeriesSettings::default().get(setting)),
             Unit::ErrorRate => SettingValue::Text(FilterSettings::DEFAULT.bloom_error_rate.to_string()),
+            Unit::PerDatabase(_) => SettingValue::Text(String::new()),
             _ => self.default.into(),
         }
     }
@@ -622,7 +649,10 @@ impl ClusterSetting {
             }
             (Unit::ErrorRate, SettingValue::Text(text)) => ErrorRate::parse(text.as_bytes()).is_some(),
             (Unit::ImportMode, SettingValue::Text(text)) => text.parse::<ImportScope>().is_ok(),
-            (Unit::Series(_) | Unit::ErrorRate, _) | (_, SettingValue::Text(_)) => false,
+            (Unit::PerDatabase(kind), SettingValue::Text(text)) => DatabaseValues::stored(kind, text).is_ok(),
+            (Unit::Series(_) | Unit::ErrorRate | Unit::PerDatabase(_), _) | (_, SettingValue::Text(_)) => {
+                false
+            }
             (Unit::ChunkBytes, SettingValue::Number(bytes)) if bytes % 8 != 0 => false,
             (_, SettingValue::Number(number)) => self.range.contains(number),
         }
@@ -762,7 +792,16 @@ pub(crate) fn limits(changed: &SettingValues) -> EncodingLimits {
         _ => is_importing(changed).then(ImportScope::all),
     };
     let is_demoted = Demotion::of(changed).is_active();
-    let policy = Policy::numbered(value(MAX_MEMORY_POLICY));
+    let policy = |number: usize| {
+        let named = Policy::numbered(number);
+        Policy {
+            samples: value(SAMPLES),
+            log_factor: value(LOG_FACTOR) as u64,
+            decay_minutes: value(DECAY_TIME) as u64,
+            order: named.order.filter(|_| import.is_none() && !is_demoted),
+            ..named
+        }
+    };
     EncodingLimits {
         hash_entries: value(HASH_ENTRIES),
         hash_value: value(HASH_VALUE),
@@ -783,13 +822,9 @@ pub(crate) fn limits(changed: &SettingValues) -> EncodingLimits {
         script_memory: value(SCRIPT_MEMORY) as u64,
         supervised_time: Duration::from_micros(supervised(SCRIPT_WORK) / WORK_PER_US),
         supervised_memory: supervised(SCRIPT_MEMORY),
-        eviction: Policy {
-            samples: value(SAMPLES),
-            log_factor: value(LOG_FACTOR) as u64,
-            decay_minutes: value(DECAY_TIME) as u64,
-            order: policy.order.filter(|_| import.is_none() && !is_demoted),
-            ..policy
-        },
+        eviction: policy(value(MAX_MEMORY_POLICY)),
+        policies: databases::policy_numbers(changed).into_iter().map(policy).collect(),
+        quotas: databases::quotas(changed).into(),
         import,
         is_demoted,
         clock_offset: clock_offset(changed),
