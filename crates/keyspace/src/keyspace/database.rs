@@ -885,25 +885,43 @@ impl Tables {
         self.slot(at.slot).into_iter().flat_map(move |slot| slot.table.with_hash(&self.hash, at.hash))
     }
 
-    /// Calls `visit` with `count` neighbours, or all keys if there are fewer. Nearly all keys have the same chance to be among them.
+    /// Calls `visit` with a run of `count` neighbours, or all keys if there are fewer, for each pair of random numbers. Nearly all keys have
+    /// the same chance to be among them.
     pub(crate) fn sample<'a>(
         &'a self,
-        [first, second]: [u64; 2],
+        runs: impl Iterator<Item = [u64; 2]>,
         count: usize,
         visit: &mut impl FnMut(Slot, Sample<'a>),
     ) {
-        let Some((mut slot, mut rank)) = self.rank(first) else { return };
-        let mut left = count.min(self.len());
-        for _ in 0..=count {
-            for sample in
-                self.slot(slot).into_iter().flat_map(|slot| slot.table.run(rank, count, second)).take(left)
-            {
-                visit(slot, sample);
-                left -= 1;
+        struct Part<'a> {
+            slot: Slot,
+            table: &'a Table,
+            rank: usize,
+            keys: usize,
+            random: u64,
+        }
+        // The tables are found first, so that the waits for their memory overlap.
+        let mut parts = Vec::new();
+        for [first, random] in runs {
+            let Some((mut slot, mut rank)) = self.rank(first) else { return };
+            let mut left = count.min(self.len());
+            while let Some(SlotTable { table, totals, .. }) = self.slot(slot) {
+                let keys = if totals.keys > count { left } else { left.min(totals.keys - rank) };
+                table.prefetch_run(random, 0);
+                parts.push(Part { slot, table, rank, keys, random });
+                left -= keys;
+                let next = || self.next_slot(slot.number() + 1).or_else(|| self.next_slot(0));
+                let Some(next) = (left > 0).then(next).flatten() else { break };
+                (slot, rank) = (next, 0);
             }
-            let next = || self.next_slot(slot.number() + 1).or_else(|| self.next_slot(0));
-            let Some(next) = (left > 0).then(next).flatten() else { return };
-            (slot, rank) = (next, 0);
+        }
+        for part in &parts {
+            part.table.prefetch_run(part.random, 1);
+        }
+        for Part { slot, table, rank, keys, random } in parts {
+            for sample in table.run(rank, count, random).take(keys) {
+                visit(slot, sample);
+            }
         }
     }
 

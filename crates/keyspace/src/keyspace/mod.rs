@@ -35,7 +35,7 @@ use crate::{
         hot_keys::{HotKey, HotKeys},
         journal::Journal,
         scripts::Scripts,
-        table::{Hash, Table},
+        table::{Hash, Intent, Table},
         waiters::Waiters,
     },
     moves::{libraries::IncomingLibraries, redo::Redo},
@@ -678,7 +678,7 @@ impl Keyspace {
             let (table, hash) = self.databases.get(usize::from(db))?.tables().table(key.at)?;
             Some((n, table, hash))
         });
-        Table::fetch(located, are_writes, |n, big| {
+        Table::fetch(located, if are_writes { Intent::Write } else { Intent::Read }, |n, big| {
             if let Content::Large(value) = big.content()
                 && let Some((names, is_last)) = value.names()
                 && names.bytes() > CACHED_BYTES

@@ -130,7 +130,7 @@ async fn invariant_no_protected_key_is_evicted(
     let left = call(directory, load.db, format!("EXISTS {}", keys.join(" "))).await?;
     // A later write may have replaced an evicted key.
     let evicted: u64 = usage(directory).iter().filter(|it| it.db == load.db).map(|it| it.evicted_keys).sum();
-    if left.integer() != Some(keys.len() as i64) || evicted > 0 {
+    if left.integer() != i64::try_from(keys.len()).ok() || evicted > 0 {
         let db = load.db;
         return Err(format!(
             "no protected key is evicted: database {db} has {left} of {} keys, after {evicted} evictions",

@@ -203,7 +203,12 @@ async fn hit_rates(args: &Args, (policy, more_keys): (&str, f64), table: &mut Ta
     load.run(&mut connections, Duration::from_secs(args.warm_seconds)).await?;
     let steady = load.run(&mut connections, WINDOW).await?;
     let mut rows = Vec::new();
-    let names = ["Redis", "Kvorum, as many keys", "Kvorum, as much resident memory", "Kvorum, as many keys beside sessions"];
+    let names = [
+        "Redis",
+        "Kvorum, as many keys",
+        "Kvorum, as much resident memory",
+        "Kvorum, as many keys beside sessions",
+    ];
     for (n, name) in names.iter().enumerate() {
         let keys = connections[n].call(&["DBSIZE"]).await?.integer().context("a number")?;
         rows.push([format!("{policy}: {name}"), keys.to_string(), format!("{:.1}", steady[n])]);

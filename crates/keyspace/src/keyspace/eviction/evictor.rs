@@ -3,17 +3,15 @@
 //! The scores of different policies cannot be compared. So each policy frees a part of the shard's excess, in proportion
 //! to the bytes that it could evict, and the databases that have the same policy compete by score.
 
-use super::pool::{Candidate, Chosen, Sampler, Scope};
+use super::chosen::{Chosen, Remaining};
+use super::pool::{Candidate, Sampler, Scope};
 use super::{Mark, Order, Quota};
 use crate::{
-    Keyspace, Slot,
+    Keyspace,
     access::random::SplitMix64,
     keyspace::{table::Record, totals::Tally},
 };
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::atomic::Ordering,
-};
+use std::{collections::VecDeque, sync::atomic::Ordering};
 
 /// Samples in a row without a new victim after which an entry goes without more.
 const FRUITLESS: usize = 8;
@@ -37,6 +35,8 @@ pub struct Evictor {
     /// The victims of each choice that is not applied yet.
     in_flight: VecDeque<Vec<Victim>>,
     chosen: Chosen,
+    /// Of the present choice.
+    remaining: Remaining,
     /// The sum of those victims, by database.
     leaving: Vec<Leaving>,
     /// The number of evictions that the keyspace had applied at the last choice.
@@ -64,24 +64,6 @@ struct Draft<'a> {
     random: SplitMix64,
     marks: Vec<u8>,
     victims: Vec<Victim>,
-    remaining: Remaining,
-}
-
-/// The keys that a choice leaves in small slots. The last one also frees the memory of its slot.
-#[derive(Default)]
-struct Remaining(BTreeMap<(u16, Slot), Tally>);
-
-impl Remaining {
-    /// Returns the accounted bytes that a further victim frees.
-    fn remove(&mut self, keyspace: &Keyspace, db: u16, slot: Slot, victim: Tally) -> u64 {
-        const SMALL_SLOT_KEYS: usize = 8;
-        let mut all = keyspace.tables(db).totals_of(slot);
-        let left =
-            if all.keys <= SMALL_SLOT_KEYS { self.0.entry((db, slot)).or_insert(all) } else { &mut all };
-        let before = left.with_slot().bytes_at(keyspace.rules.level);
-        left.change(victim, Tally::default());
-        before - left.with_slot().bytes_at(keyspace.rules.level)
-    }
 }
 
 impl Evictor {
@@ -100,6 +82,7 @@ impl Evictor {
         self.leaving.resize(self.leaving.len().max(keyspace.databases().into()), Leaving::default());
         // A key may have got a nearer deadline since.
         self.pools.retain(|(scope, _)| scope.policy.order != Some(Order::Ttl));
+        self.remaining.clear();
         let mut draft = Draft {
             keyspace,
             most_victims,
@@ -107,7 +90,6 @@ impl Evictor {
             random: SplitMix64::new(seed),
             marks: Vec::new(),
             victims: Vec::new(),
-            remaining: Remaining::default(),
         };
         let mut is_short = false;
         for Quota { db, bytes: quota } in keyspace.quotas() {
@@ -190,7 +172,7 @@ impl Evictor {
             return None;
         }
         Mark { db, at, number: record.sequence }.write(&mut draft.marks);
-        let bytes = draft.remaining.remove(keyspace, db, at.slot, Tally::of(key, &record));
+        let bytes = self.remaining.remove(keyspace, db, at.slot, Tally::of(key, &record));
         draft.victims.push(Victim { db, hash: at.hash, bytes });
         let leaving = &mut self.leaving[usize::from(db)];
         leaving.keys += 1;
@@ -204,7 +186,7 @@ impl Evictor {
         if is_settled || over >= self.in_flight.len() as u64 {
             self.in_flight.clear();
             self.leaving.clear();
-            self.chosen = Chosen::default();
+            self.chosen.clear();
             return;
         }
         for Victim { db, hash, bytes } in self.in_flight.drain(..over as usize).flatten() {

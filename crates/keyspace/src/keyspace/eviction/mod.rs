@@ -4,6 +4,7 @@
 //! does one that the policy of its database protects by then. The log also carries counters that reads have raised, so that the next leader knows
 //! what is hot. Those are not part of the replicated state.
 
+mod chosen;
 mod databases;
 mod evictor;
 mod policy;
@@ -20,7 +21,7 @@ use crate::{
     keyspace::{
         checksum::Change,
         database::Locator,
-        table::{Record, Table},
+        table::{Intent, Record, Table},
     },
 };
 use std::sync::atomic::Ordering;
@@ -67,9 +68,9 @@ impl Keyspace {
         std::iter::from_fn(next).collect::<Option<_>>().ok_or(NoMarks)
     }
 
-    fn fetch_marks(&self, marks: &[Mark]) {
+    fn fetch_marks(&self, marks: &[Mark], intent: Intent) {
         let tables = marks.iter().filter_map(|mark| self.tables(mark.db).table(mark.at));
-        Table::fetch(tables.map(|(table, hash)| (0, table, hash)), false, |_, _| {});
+        Table::fetch(tables.map(|(table, hash)| (0, table, hash)), intent, |_, _| {});
     }
 
     /// Removes the [victims](Choice::victims) that have not changed. All of them have the same change sequence.
@@ -79,7 +80,7 @@ impl Keyspace {
     pub fn evict(&mut self, victims: &[u8]) -> Result<(), NoMarks> {
         let (sequence, mut key, mut evicted) = (self.sequence + 1, Vec::new(), 0);
         for marks in self.marks(victims)?.chunks(FETCHED) {
-            self.fetch_marks(marks);
+            self.fetch_marks(marks, Intent::Remove);
             for &Mark { db, at, number } in marks {
                 if self.is_locked(db, at.slot) || self.protects(db, at) {
                     continue;
@@ -147,7 +148,7 @@ impl Keyspace {
     /// When the bytes are no hints.
     pub fn learn_uses(&self, hints: &[u8], now_ms: u64) -> Result<(), NoMarks> {
         for marks in self.marks(hints)?.chunks(FETCHED) {
-            self.fetch_marks(marks);
+            self.fetch_marks(marks, Intent::Read);
             for mark in marks {
                 for (_, record) in self.tables(mark.db).at(mark.at) {
                     let own = record.used.frequency(self.limits().policy(mark.db), now_ms);

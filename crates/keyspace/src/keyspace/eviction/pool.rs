@@ -3,19 +3,19 @@
 //! It looks at `maxmemory-samples` keys for each victim, for many victims at a time, and keeps the worst. Samples are runs of neighbours
 //! in the tables, which begin at a random key. Where few keys have a deadline, they come from the index of deadlines instead.
 
+use super::chosen::Chosen;
 use super::{Order, Policy};
 use crate::{
     Keyspace, SLOTS,
     access::random::SplitMix64,
     keyspace::{database::Locator, table::AccessClock},
 };
-use std::collections::BTreeSet;
 
 /// Victims that a pool gets at a time, and the part of all keys that they are at most.
-const POOL: usize = 64;
+const POOL: usize = 128;
 const POOL_PART: usize = 64;
 /// Length of a run of neighbours.
-const RUN: usize = 16;
+const RUN: usize = 32;
 /// Number of all keys for each one with a deadline, above which the index finds these faster than the tables.
 const SPARSE: usize = 16;
 /// Most slots that a sample of the index passes for each victim.
@@ -46,25 +46,6 @@ impl Scope {
     /// Number of its keys that the policy may evict.
     pub(super) fn evictable_keys(self, keyspace: &Keyspace) -> usize {
         self.databases(keyspace).map(|db| self.policy.evictable_keys(keyspace.tables(db).tally())).sum()
-    }
-}
-
-/// The victims that are not applied yet.
-#[derive(Debug, Default)]
-pub(super) struct Chosen(BTreeSet<(u64, u16)>);
-
-impl Chosen {
-    /// Returns whether the key is new.
-    pub(super) fn insert(&mut self, db: u16, hash: u64) -> bool {
-        self.0.insert((hash, db))
-    }
-
-    pub(super) fn remove(&mut self, db: u16, hash: u64) {
-        self.0.remove(&(hash, db));
-    }
-
-    fn contains(&self, db: u16, hash: u64) -> bool {
-        self.0.contains(&(hash, db))
     }
 }
 
@@ -121,7 +102,7 @@ impl Sampler<'_> {
             } else {
                 let samples = share((wanted * policy.samples).max(RUN), self.random.draw()).min(own);
                 // Otherwise the worst of a sample may all be on their way already.
-                let skips_chosen = self.chosen.0.len() * RUN > evictable;
+                let skips_chosen = self.chosen.len() * RUN > evictable;
                 pool.extend(self.sample_tables(db, samples, wanted, skips_chosen));
             }
         }
@@ -157,11 +138,13 @@ impl Sampler<'_> {
     ) -> Vec<Candidate> {
         let keyspace = self.keyspace;
         let mut found = Vec::with_capacity(samples + RUN);
-        for _ in 0..samples * SPARSE {
-            if found.len() >= samples {
-                break;
-            }
-            keyspace.tables(db).sample([self.random.draw(), self.random.draw()], RUN, &mut |slot, sample| {
+        let mut runs_left = samples * SPARSE;
+        while found.len() < samples && runs_left > 0 {
+            let runs = (samples - found.len()).div_ceil(RUN).min(runs_left);
+            runs_left -= runs;
+            let mut starts = SplitMix64::new(self.random.draw());
+            let starts = (0..runs).map(|_| [starts.draw(), starts.draw()]);
+            keyspace.tables(db).sample(starts, RUN, &mut |slot, sample| {
                 if !self.scope.policy.is_volatile || sample.record().deadline_ms.is_some() {
                     found.push((self.score(sample.used()), slot, sample));
                 }
@@ -173,6 +156,9 @@ impl Sampler<'_> {
         if found.len() > wanted {
             found.select_nth_unstable_by_key(wanted, |(score, ..)| !score);
             found.truncate(wanted);
+        }
+        for (.., sample) in &found {
+            sample.prefetch();
         }
         let candidates = found.into_iter().map(|(score, slot, sample)| {
             let at = Locator { slot, hash: keyspace.hash.of(sample.key()) };

@@ -17,6 +17,7 @@ use crate::value::{Big, Encoding};
 pub use access::AccessClock;
 use kvorum_value::{DefragStep, Defragment, defragment_fields};
 pub(crate) use part::Part;
+pub(crate) use prefetch::Intent;
 pub use segment::Record;
 pub(crate) use segment::{KeyTimes, NewRecord, ValueMut, allocated};
 use segment::{MAX_RECORDS, Segment};
@@ -115,6 +116,10 @@ impl<'a> Sample<'a> {
     pub(crate) fn record(self) -> Record<'a> {
         self.segment.record(self.cell)
     }
+
+    pub(crate) fn prefetch(self) {
+        self.segment.prefetch_record(self.cell);
+    }
 }
 
 /// Bits of the hash that one branch consumes.
@@ -183,6 +188,15 @@ impl Table {
             let cell = move |n| if is_small { n } else { (start + n * len / taken) % len };
             (if is_small { rank } else { 0 }..taken).map(move |n| Sample { segment, cell: cell(n) })
         })
+    }
+
+    /// Prefetches what [`run`](Self::run) reads with this random number. Step 1 needs the memory of step 0.
+    pub(crate) fn prefetch_run(&self, random: u64, step: usize) {
+        match self.segment(random) {
+            Some(segment) if step == 0 => segment.prefetch_head(),
+            Some(segment) => segment.prefetch_end(),
+            None => {}
+        }
     }
 
     /// Adds a key that does not exist yet.

@@ -16,12 +16,21 @@ const AMBIGUOUS_RECORDS: usize = 64;
 
 type Group<T> = SmallVec<T, 16>;
 
+/// What follows a look-up.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Intent {
+    Read,
+    /// A missing key may be stored.
+    Write,
+    /// The key is removed, and the last record takes its place.
+    Remove,
+}
+
 impl Table {
     /// Prefetches the records of these hashes. Each look-up has a number. `see` gets the values that do not lie in the tables.
-    /// With `may_insert`, also prefetches where missing keys would be stored.
     pub(crate) fn fetch<'a>(
         tables: impl Iterator<Item = (usize, &'a Table, u64)>,
-        may_insert: bool,
+        intent: Intent,
         mut see: impl FnMut(usize, &'a Big),
     ) {
         let tables: Group<_> = tables.inspect(|(_, table, _)| prefetch(*table)).collect();
@@ -54,7 +63,8 @@ impl Table {
                 prefetch(segment.used(cell));
                 cells.push((n, segment, cell));
             }
-            if may_insert && (cell.is_none() || segment.len() > AMBIGUOUS_RECORDS) {
+            let may_insert = intent == Intent::Write && (cell.is_none() || segment.len() > AMBIGUOUS_RECORDS);
+            if may_insert || intent == Intent::Remove {
                 segment.prefetch_end();
                 growing.push(segment);
             }
