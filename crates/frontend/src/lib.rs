@@ -47,7 +47,6 @@ pub use kvorum_connection::command::lookup as lookup_command;
 pub use kvorum_connection::limits::memory::process::set_untouched_bytes;
 pub use kvorum_connection::limits::memory::rejections::{OOM_WINDOW, OomCause};
 pub use kvorum_connection::limits::memory::report::MemoryReport;
-pub use kvorum_connection::port::REDIS_VERSION;
 pub use kvorum_connection::port::long_reads::UnfinishedRead;
 pub use kvorum_connection::port::server::tls::{CertificateGap, ClientTls, TlsSide, TlsStatus};
 pub use kvorum_connection::port::status::{ClientSnapshot, PortSnapshot, PortStatus};

@@ -32,7 +32,7 @@ pub use access::writer::Writer;
 pub use argv::append::append;
 pub use argv::{ArgVec, Args};
 pub use command::introspect::unknown_command;
-pub use command::{Command, Flags, Run, lookup};
+pub use command::{Command, DatabaseUse, Flags, Run, lookup};
 pub use copies::{CaptureGuard, CopyHost, CopyMeter};
 pub use keyspace::checksum::Effect;
 pub use keyspace::database::Key;

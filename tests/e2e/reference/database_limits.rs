@@ -83,6 +83,14 @@ async fn operators_see_each_database_and_a_conversion_and_a_restore_keep_its_lim
     };
     cluster.wait("the status shows the databases", shows).await?;
 
+    let file = cluster.dir().join("all.rdb");
+    succeed(cluster.kvorum(&["export", "--from", &cluster.addr(1, 0), "--to"]).arg(&file))?;
+    store.expect("CONFIG SET database-maxmemory 0=200kb,1=1mb,2=100kb => OK").await?;
+    let mut import =
+        cluster.kvorum(&["import", "--dry-run", "--db", "1:2", "--to", &cluster.addr(1, 0), "--from"]);
+    let refusal = format!("{:#}", succeed(import.arg(&file)).expect_err("the sessions exceed that quota"));
+    ensure!(refusal.contains("database 2 needs"), "{refusal}");
+
     operate(&cluster, "convert --yes")?;
     let dir = tempfile::tempdir()?;
     succeed(&mut backup(&cluster, 1, dir.path()))?;
@@ -105,11 +113,14 @@ async fn sessions_take_the_server(mut cluster: Cluster) -> Result<()> {
     let mut cache = connect(&cluster, 1, 0).await?;
     let mut store = connect(&cluster, 1, 1).await?;
     let fitting = figure(&mut cluster.connect(1, 0).await?, "server_memory_data_limit").await? / 10_700;
-    write(&mut store, "session", 0..100).await?;
     write(&mut cache, "entry", 0..fitting * 5 / 4).await?;
     ensure!(keys(&mut cache).await? > fitting * 3 / 4, "the cache gets the free memory");
+    write(&mut store, "session", 0..fitting / 4).await?;
+    // Until they have arrived, the server holds them twice.
+    operate(&cluster, "move-db 1 --to 0 --allow-eviction")?;
+    write(&mut cache, "again", 0..fitting / 4).await?;
     let sessions = fitting * 4 / 5;
-    write(&mut store, "session", 100..sessions).await?;
+    write(&mut store, "session", fitting / 4..sessions).await?;
     write(&mut cache, "later", 0..fitting / 4).await?;
     assert_eq!(keys(&mut store).await?, sessions);
 

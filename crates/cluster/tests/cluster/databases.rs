@@ -71,6 +71,13 @@ fn transactions_and_scripts_meet_a_quota_as_a_whole() {
     assert!(shard.script(&["EVAL", &script(1), "0"])[0].starts_with(QUOTA));
     assert_eq!(shard.script(&["EVAL", &script(0), "0"]), [":2"]);
     assert_eq!(shard.script(&["EVAL", &format!("#!lua flags=allow-oom\n{}", script(1)), "0"]), [":2"]);
+    let after_deleting = |key| format!("redis.call('SELECT', 1) redis.call('DEL', '{key}') {}", script(1));
+    assert_eq!(shard.script(&["EVAL", &after_deleting("n"), "0"]), [QUOTA]);
+    assert_eq!(
+        shard.script(&["EVAL", &after_deleting("a"), "0"]),
+        [":3"],
+        "the first deletion was taken back"
+    );
 }
 
 #[test]
@@ -112,8 +119,11 @@ fn a_full_shard_evicts_by_each_policy_in_proportion_and_spares_protected_keys() 
     );
 
     let protected = shard.machine.keyspace().used_memory() - shard.machine.keyspace().evictable_bytes();
-    let chosen = victims(&shard, 0);
-    evict(&mut shard, &chosen);
+    // Samples may miss the last few keys, which the next choice finds.
+    for _ in 0..2 {
+        let chosen = victims(&shard, 0);
+        evict(&mut shard, &chosen);
+    }
     assert_eq!(keys(&shard), [0, 100, 50]);
     assert_eq!(shard.machine.keyspace().used_memory(), protected);
 }

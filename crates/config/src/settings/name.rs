@@ -3,7 +3,7 @@
 use crate::settings::{Config, ROWS, ServerSetting, cluster};
 use crate::values::LogLevel;
 use crate::values::spelling::Form;
-use kvorum_cluster::{ClusterSetting, SETTINGS, Unit};
+use kvorum_cluster::{ClusterSetting, DatabaseValue, SETTINGS, Unit};
 
 /// Names that Redis has for settings of a server.
 const ALIASES: [(&str, &str); 5] = [
@@ -78,6 +78,7 @@ impl Setting {
                 Unit::Bytes | Unit::ChunkBytes => Form::Bytes,
                 Unit::Count => Form::Number,
                 Unit::Word(_) | Unit::ImportMode => Form::Word,
+                Unit::PerDatabase(DatabaseValue::Bytes) => Form::BytesByDatabase,
                 Unit::Events | Unit::Series(_) | Unit::ErrorRate | Unit::PerDatabase(_) => Form::Text,
             },
         };

@@ -323,6 +323,7 @@ fn a_spelling_means_the_same_in_each_source() {
         ("bind", "0.0.0.0", &["*"]),
         ("trusted-addresses", "10.0.0.0/8 127.0.0.1 ::1", &["10.0.0.0/8,localhost"]),
         ("maxmemory-policy", "allkeys-lru", &["ALLKEYS_LRU"]),
+        ("database-maxmemory", "1=2147483648,2=1536", &["2=1.5KiB,1=2GiB", "1=2gb,2=1536,3=0"]),
         ("tls", "off", &["no", "false"]),
         ("enable-debug-command", "yes", &["true"]),
     ] {

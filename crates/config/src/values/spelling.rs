@@ -18,6 +18,8 @@ pub(crate) enum Form {
     /// A number of this unit of time, which is given by its symbol.
     Time(&'static str),
     Bytes,
+    /// Pairs such as `1=2GiB`, with commas between them.
+    BytesByDatabase,
     /// A number or a percentage.
     Share,
     /// Bytes or a percentage.
@@ -123,6 +125,15 @@ impl Form {
             Form::Number => Vec::from_iter(count(&lower)),
             Form::Time(unit) => Vec::from_iter(time(&lower, unit)),
             Form::Bytes => Vec::from_iter(bytes(&lower)),
+            Form::BytesByDatabase => {
+                let pair = |pair: &str| {
+                    let (db, size) = pair.split_once('=')?;
+                    Some(format!("{db}={}", bytes(size.trim())?))
+                };
+                Vec::from_iter(
+                    lower.split(',').map(pair).collect::<Option<Vec<_>>>().map(|pairs| pairs.join(",")),
+                )
+            }
             Form::Share => Vec::from_iter(percentage().or_else(|| count(&lower))),
             Form::Memory => Vec::from_iter(percentage().or_else(|| bytes(&lower))),
             Form::Address => Vec::from_iter(address(&lower).map(|address| address.to_string())),
@@ -161,7 +172,7 @@ impl Form {
             Form::Address => {
                 "an IP address without a port, or localhost; use 0.0.0.0 for all interfaces".to_owned()
             }
-            Form::List | Form::Word | Form::Text => return None,
+            Form::BytesByDatabase | Form::List | Form::Word | Form::Text => return None,
         })
     }
 }

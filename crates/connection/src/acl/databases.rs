@@ -1,15 +1,12 @@
 //! The databases that a selector may use: the rules `db=`, `alldbs` and `resetdbs` of Valkey 9.1.
 
 use super::selector::{Denial, SYNTAX};
-use crate::command::service;
+use crate::adaptations::is_tie_breaker_read;
 use kvorum_keyspace::command::integer;
-use kvorum_keyspace::{Args, Command, DATABASES, Flags};
+use kvorum_keyspace::{Args, Command, DATABASES, DatabaseUse};
 use std::collections::BTreeSet;
 
 const OUT_OF_RANGE: &str = "The provided database ID is out of range";
-
-/// Commands, or containers of commands, that show the keys or the requests of every database.
-const SHOW_ALL: [&str; 6] = ["monitor", "sync", "debug", "slowlog|get", "hotkeys|get", "cluster|slot-stats"];
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) enum Databases {
@@ -53,39 +50,23 @@ impl Databases {
 
     /// Checks the databases that a request in database `db` uses or names.
     pub(super) fn check(&self, command: &Command, db: u16, args: Args<'_>) -> Result<(), Denial> {
-        if *self == Databases::All {
+        // See `adaptations::TIE_BREAKER_DATABASE`.
+        if *self == Databases::All || is_tie_breaker_read(db, args) {
             return Ok(());
         }
-        let named = (command.database_arguments)(args);
         // An argument that is no database is an error of the command.
         let is_denied = |index: &usize| {
             let number = args.get(*index).and_then(|text| u16::try_from(integer(text).ok()?).ok());
             number.is_some_and(|number| number < DATABASES && !self.contains(number))
         };
-        if let Some(index) = named.clone().find(is_denied) {
+        if let Some(index) = (command.database_arguments)(args).find(is_denied) {
             return Err(Denial::Database(Some(index)));
         }
-        let only_names = !named.is_empty() && command.keys.is_empty();
-        let is_allowed = if uses_all(command) {
-            (0..DATABASES).all(|db| self.contains(db))
-        } else {
-            only_names || !uses_selected(command) || self.contains(db)
+        let is_allowed = match command.database_use() {
+            DatabaseUse::None | DatabaseUse::Described => true,
+            DatabaseUse::Selected => self.contains(db),
+            DatabaseUse::All => (0..DATABASES).all(|db| self.contains(db)),
         };
         if is_allowed { Ok(()) } else { Err(Denial::Database(None)) }
     }
-}
-
-fn uses_all(command: &Command) -> bool {
-    command.flushes_all_databases()
-        || SHOW_ALL.iter().any(|name| *name == command.name || *name == command.container())
-}
-
-/// Scripts and libraries belong to no database, but a script runs in one.
-fn uses_selected(command: &Command) -> bool {
-    if command.is_scripting() {
-        return command.flags.has(Flags::RUNS_SCRIPT);
-    }
-    let is_help = command.name.ends_with("|help");
-    (command.is_read() || command.is_write()) && !is_help
-        || service(command).is_some_and(|service| service.uses_keys)
 }

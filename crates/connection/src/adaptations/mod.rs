@@ -7,7 +7,7 @@ mod probe;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use probe::is_cluster_probe;
+pub(crate) use probe::{is_cluster_probe, is_tie_breaker_read};
 
 /// A row of the table.
 #[derive(Debug)]
@@ -73,6 +73,15 @@ adaptations! {
                  a stopping endpoint before the connection closes, which would fail the pending commands.",
         setting: Some("tiebreaker-address"),
         scope: Scope::All,
+    }
+    TIE_BREAKER_DATABASE {
+        libraries: "StackExchange.Redis, NRedisStack",
+        behaviour: "A user without database 0 may still select it. Of its keys, such a user can read only \
+                    `__Booksleeve_TieBreak`, with any library.",
+        reason: "They read that key whenever they check their endpoints. After a rejected SELECT, the commands that \
+                 follow it would fail.",
+        setting: None,
+        scope: Scope::Named(&["SE.Redis", "NRedisStack"]),
     }
     ONE_DATABASE {
         libraries: "StackExchange.Redis, NRedisStack",

@@ -1,4 +1,5 @@
-//! Recognizes the script of [`CLUSTER_PROBE`](super::CLUSTER_PROBE).
+//! Recognizes the requests with which libraries examine a server: the script of [`CLUSTER_PROBE`](super::CLUSTER_PROBE), and the
+//! read of [`TIE_BREAKER`](super::TIE_BREAKER).
 
 use kvorum_keyspace::command::routed::script_sha;
 use kvorum_keyspace::{Args, Command, Flags};
@@ -11,6 +12,12 @@ const SHAS: [&str; 2] =
 #[inline]
 pub(crate) fn is_cluster_probe(command: &Command, args: Args<'_>) -> bool {
     command.flags.has(Flags::RUNS_SCRIPT) && calls_one_of(&SHAS, command, args)
+}
+
+/// Whether a request in this database reads the tie-breaker. Almost all fail the first comparison.
+#[inline]
+pub(crate) fn is_tie_breaker_read(db: u16, args: Args<'_>) -> bool {
+    matches!(args, [verb, b"__Booksleeve_TieBreak"] if verb.eq_ignore_ascii_case(b"GET")) && db == 0
 }
 
 fn calls_one_of(shas: &[&str], command: &Command, args: Args<'_>) -> bool {

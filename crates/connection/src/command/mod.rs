@@ -95,7 +95,6 @@ pub struct Service {
     pub in_cluster: bool,
     names_leaders: bool,
     selects_database: bool,
-    pub(crate) uses_keys: bool,
     uses_counters: bool,
     lists_settings: bool,
     changes_settings: bool,
@@ -127,7 +126,6 @@ pub const fn timed(run: fn(Call<'_>) -> Answer, timing: fn(Args<'_>) -> Timing) 
         in_cluster: false,
         names_leaders: false,
         selects_database: false,
-        uses_keys: false,
         uses_counters: false,
         lists_settings: false,
         changes_settings: false,
@@ -179,11 +177,6 @@ impl Service {
     /// It changes the connection's database, so its reply depends on the cluster's number of databases.
     const fn selecting_database(self) -> Service {
         Service { selects_database: true, ..self }
-    }
-
-    /// It reads or changes keys of the selected database.
-    const fn using_keys(self) -> Service {
-        Service { uses_keys: true, ..self }
     }
 
     /// It shows or resets the counters of commands.

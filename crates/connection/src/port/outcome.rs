@@ -9,6 +9,7 @@ use crate::limits::throttle;
 use crate::port::backend::own;
 use crate::port::in_flight::Abandonment;
 use crate::port::long_reads::ReadClient;
+use crate::port::server::ScriptCaller;
 use crate::port::{OpenPort, Port};
 use crate::stats::costs::CommandCost;
 use crate::stats::errors::ErrorCounts;
@@ -457,7 +458,8 @@ impl Sink for BatchOutcome {
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         let run =
             port.port().server.run_for_script.get().ok_or(Error::new("ERR This process runs no scripts"))?;
-        run(port, self.is_for_endpoint, command, call, protocol, script)
+        let caller = ScriptCaller { is_for_endpoint: self.is_for_endpoint, user: self.user.clone() };
+        run(port, caller, command, call, protocol, script)
     }
 
     fn begins_call(&self) -> u64 {

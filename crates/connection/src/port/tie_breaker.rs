@@ -1,6 +1,6 @@
 //! Steers clients with a list of endpoints to one that is not stopping: `crate::adaptations::TIE_BREAKER`.
 //!
-//! Such a client reads `KEY` at every endpoint, and sends all commands to the address that most of them name. It
+//! Such a client reads a key at every endpoint, and sends all commands to the address that most of them name. It
 //! reads again only after a message on `CHANNEL`, and ignores a message that arrives while it does so. It also
 //! keeps to a named endpoint that has died.
 //!
@@ -29,8 +29,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// The key in database 0 whose value is the address.
-pub(crate) const KEY: &[u8] = b"__Booksleeve_TieBreak";
 /// The channel that makes clients read the key again.
 const CHANNEL: &[u8] = b"__Booksleeve_MasterChanged";
 
@@ -118,7 +116,7 @@ impl TieBreaker {
         state.candidates.get(&server).cloned()
     }
 
-    /// The value for a client that has read `KEY` and found nothing. Its request `arrived` then.
+    /// The value for a client that has read the key and found nothing. Its request `arrived` then.
     pub fn answer(&self, client: u64, arrived: Instant, view: &View) -> Option<Address> {
         let state = &mut *self.0.lock();
         state.choose(view);

@@ -35,6 +35,8 @@ pub enum Halt {
     Effects,
     /// Its copy of the data retains too much memory.
     Copies,
+    /// It has written, and now wants to grow a database that is above its quota.
+    Quota,
 }
 
 impl Halt {

@@ -57,6 +57,19 @@ pub use table::Table;
 use std::ops::Range;
 use work::Work;
 
+/// The databases that a command uses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DatabaseUse {
+    /// None of them.
+    None,
+    /// Its reply depends on which one is selected, but not on the keys there.
+    Described,
+    /// The keys of the selected one.
+    Selected,
+    /// It shows or changes the keys or the requests of every database.
+    All,
+}
+
 /// One row of the command table: a command, or a subcommand inside its container.
 #[derive(Debug)]
 pub struct Command {
@@ -108,6 +121,8 @@ pub struct Command {
     pub leaves_database: fn(Args<'_>, u16) -> Option<&'static str>,
     /// The indexes of the arguments that name a database.
     pub database_arguments: fn(Args<'_>) -> std::ops::Range<usize>,
+    /// See [`Command::database_use`].
+    pub declared_databases: Option<DatabaseUse>,
     /// How it runs when its keys are in several slots.
     pub across: Across,
     /// The feature level that brought it. A shard of a lower level does not know it, and neither do its scripts.
@@ -271,6 +286,7 @@ impl Command {
             refused_in_cluster: None,
             leaves_database: |_, _| None,
             database_arguments: |_| 0..0,
+            declared_databases: None,
             across: Across::OneKey,
             level: BASE_LEVEL,
             subcommands: &[],
@@ -404,6 +420,13 @@ impl Command {
         self
     }
 
+    /// Sets [`Command::database_use`].
+    #[must_use]
+    pub const fn using_databases(mut self, databases: DatabaseUse) -> Command {
+        self.declared_databases = Some(databases);
+        self
+    }
+
     /// Sets [`Command::across`].
     const fn across(mut self, across: Across) -> Command {
         self.across = across;
@@ -529,6 +552,17 @@ impl Command {
         let check = self.refused_in_cluster?;
         let leaving = (self.leaves_database)(args, db).filter(|_| databases > 1);
         leaving.map(crate::other_database).or_else(|| check(args).filter(|_| db == 0))
+    }
+
+    /// The databases that it uses beside those in its [arguments](Self::database_arguments). Unless its row says
+    /// otherwise, a command on data uses the selected one. Scripts and libraries belong to none, but a script runs in one.
+    pub fn database_use(&self) -> DatabaseUse {
+        let uses_data = if self.is_scripting() {
+            self.flags.has(Flags::RUNS_SCRIPT)
+        } else {
+            self.is_read() || self.is_write()
+        };
+        self.declared_databases.unwrap_or(if uses_data { DatabaseUse::Selected } else { DatabaseUse::None })
     }
 
     /// Whether it is FLUSHALL.

@@ -55,7 +55,8 @@ fn rejected_select(client: &str, enable: Option<Remedy>) -> Found {
         "The client ({client}) may have ignored the error. Its data commands fail until a SELECT succeeds; with \
          endpoint-strict-select off, they use another database instead."
     );
-    let range = "Configure a database from 0 to 15 in the client, and allow its user +select.";
+    let range =
+        "Configure a database from 0 to 15 in the client, and allow its user +select and that database.";
     let remedies = vec![enable.unwrap_or_else(|| remedy(range, None))];
     let title = "A client's SELECT was rejected".to_owned();
     found(ProblemKind::SelectRejected, Level::Advice, title, None, means, remedies)
@@ -88,7 +89,9 @@ pub(crate) fn outgrowing(
         let shard = shards.iter().find(|shard| shard.id == id)?;
         let data = shard.data.filter(|data| !data.can_evict)?;
         let limit = data.limit.filter(|limit| data.bytes >= limit - limit / 4)?;
-        let bytes = bytes.filter(|bytes| 2 * bytes >= data.bytes)?;
+        // On a full server, even a tiny shard is near its limit.
+        let largest = shards.iter().filter_map(|shard| shard.data).map(|data| data.bytes).max()?;
+        let bytes = bytes.filter(|bytes| 2 * bytes >= data.bytes && 10 * bytes >= largest)?;
         let (unit, name) = if limit < 10 * MIB { (1024, "KiB") } else { (MIB, "MiB") };
         let means = format!(
             "It has {} {name}, and shard {id} uses {} of {} {name}. A database cannot be split over shards. At the \

@@ -282,7 +282,14 @@ impl Budgets {
             let voters =
                 status.voters.iter().filter_map(|voter| others.get(&status.members.get(voter)?.server));
             let is_short = self.capacity.is_memory_short(|| Arc::clone(&status));
-            shard.limit_memory(ShardLimits { is_short, sized_at, mark, ..shard_limits(size, &here, voters) });
+            let leads = status.ready;
+            shard.limit_memory(ShardLimits {
+                is_short,
+                leads,
+                sized_at,
+                mark,
+                ..shard_limits(size, &here, voters)
+            });
         }
     }
 }

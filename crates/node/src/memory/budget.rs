@@ -33,6 +33,8 @@ pub(crate) struct ShardLimits {
     pub(crate) is_over: bool,
     /// Whether half of the shard's servers are almost out of memory.
     pub(crate) is_short: bool,
+    /// Whether the replica leads. The size of a follower jumps when it loads a snapshot.
+    pub(crate) leads: bool,
     /// The feature level of the sizes that these limits were computed from.
     pub(crate) sized_at: u16,
     /// The [mark](super::staging::Handovers::mark) of those sizes.
@@ -51,6 +53,7 @@ impl ShardLimits {
         large: 0,
         is_over: false,
         is_short: false,
+        leads: true,
         sized_at: 0,
         mark: 0,
     };

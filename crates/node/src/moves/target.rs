@@ -11,10 +11,15 @@ use crate::shard::proposer::steps::StepError;
 use bytes::Bytes;
 use kvorum_cluster::{Phase, Step};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long a piece waits for the one before it.
 const REORDER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a piece waits for caches to make room, if its migration may evict. An idle cache notices within a second, and the
+/// source waits two for the response.
+const EVICTION_TIMEOUT: Duration = Duration::from_millis(1500);
+const EVICTION_POLL: Duration = Duration::from_millis(10);
 
 /// Identifies a piece. Later ones compare greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -36,15 +41,15 @@ impl Moves {
             let topology = self.topology_with(|topology| topology.moves.last >= *id).await?;
             topology.moves.queued(*id).ok_or(Unavailable::UnknownMigration)?;
         }
+        // The source checks the room too, but by announcements, which lag.
+        if !data.is_empty() && !self.has_room_for_piece(shard).await {
+            return Ok(StepResponse::Full(StepError::Full.to_string()));
+        }
         let mut next = None;
         if let Some(&Step::Stage { id, attempt, piece }) = steps.last() {
             let turn = self.await_turn(shard, PieceId { id, attempt, piece });
             timeout(REORDER_TIMEOUT, turn).await.map_err(|_| Unavailable::ChunkMissing)?;
             next = Some(PieceId { id, attempt, piece: piece.saturating_add(1) });
-        }
-        // The source checks the room too, but by announcements, which lag.
-        if !data.is_empty() && self.budgets.is_overcommitted() {
-            return Ok(StepResponse::Full(StepError::Full.to_string()));
         }
         let applied = shard.take_steps(steps, data);
         if let Some(next) = next {
@@ -55,6 +60,22 @@ impl Moves {
             Err(error @ StepError::Full) => Ok(StepResponse::Full(error.to_string())),
             Err(StepError::NotLeader) => Err(Indefinite::ProposalLost.into()),
         }
+    }
+
+    /// A pinned database cannot migrate in small steps, so its pieces arrive faster than the caches shrink.
+    async fn has_room_for_piece(&self, shard: &Shard) -> bool {
+        let may_evict = self.views.evicts()
+            && self.views.current().is_some_and(|view| {
+                view.topology.moves.running_on(shard.id()).is_some_and(|it| it.may_evict)
+            });
+        let deadline = Instant::now() + if may_evict { EVICTION_TIMEOUT } else { Duration::ZERO };
+        while self.budgets.is_overcommitted() {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            sleep(EVICTION_POLL).await;
+        }
+        true
     }
 
     /// Waits until the piece before this one is applied, or in the proposer's queue.

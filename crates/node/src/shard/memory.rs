@@ -89,6 +89,7 @@ pub(crate) struct Memory {
     protected_limit: AtomicU64,
     /// See [`ShardLimits::unaided`]. It does not rise while a server is overfull.
     unaided: AtomicU64,
+    is_held: AtomicBool,
     lag: AtomicU64,
     even: AtomicU64,
     large: AtomicU64,
@@ -148,10 +149,13 @@ impl Memory {
     pub(crate) fn allow(&self, allowed: ShardLimits) {
         self.ceiling.store(allowed.ceiling, Relaxed);
         self.room.store(allowed.room, Relaxed);
-        self.cache.store(allowed.cache, Relaxed);
         self.protected_limit.store(allowed.protected, Relaxed);
-        let most = if allowed.is_over || allowed.is_short { self.left(&self.unaided) } else { u64::MAX };
+        // On an overfull server the shard must not grow further, so its protected data take the room of its own cache first.
+        let is_held = allowed.leads && (allowed.is_over || allowed.is_short);
+        let was_held = self.is_held.swap(is_held, Relaxed);
+        let most = if is_held && was_held { self.left(&self.unaided) } else { u64::MAX };
         self.unaided.store(allowed.unaided.min(most), Relaxed);
+        self.cache.store(allowed.cache.min(most.saturating_add(allowed.lag / 2)), Relaxed);
         self.lag.store(allowed.lag, Relaxed);
         self.even.store(allowed.even, Relaxed);
         self.large.store(allowed.large, Relaxed);
@@ -386,9 +390,13 @@ mod tests {
             waits
         };
         assert!(!grow_to(1000, false) && !grow_to(1040, false) && !grow_to(1080, true));
-        assert!(grow_to(1120, true) && memory.awaits_other_shards(), "the growth since 1040 counts");
-        assert!(memory.budget(u64::MAX).ceiling > 1120 && memory.occupancy(u64::MAX).can_evict);
-        assert!(grow_to(1120, false) && !memory.awaits_other_shards());
+        assert!(grow_to(1140, true) && memory.awaits_other_shards(), "the growth since 1080 counts");
+        assert!(memory.budget(u64::MAX).ceiling > 1140 && memory.occupancy(u64::MAX).can_evict);
+        memory.allow(ShardLimits { cache: 2000, protected: 5000, unaided: 1500, is_over: true, ..FULL });
+        assert_eq!(memory.eviction_limit(u64::MAX), Some(1130), "its own cache would have to give way");
+        assert!(grow_to(1140, false) && !memory.awaits_other_shards());
+        memory.allow(ShardLimits { cache: 2000, unaided: 2000, is_over: true, leads: false, ..FULL });
+        assert_eq!(memory.eviction_limit(u64::MAX), Some(2000), "a follower may have loaded a snapshot");
     }
 
     #[test]

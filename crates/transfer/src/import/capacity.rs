@@ -1,6 +1,6 @@
-//! Decides before the first write whether an import fits `maxmemory` on each shard, and `server-memory` and the disk on each server.
+//! Decides before the first write whether an import fits `maxmemory` and the quotas on each shard, and `server-memory` and the disk on each server.
 //!
-//! Left out: servers that are down or share a disk, and whatever other clients write meanwhile.
+//! Left out: servers that are down or share a disk, the keys that a database with a quota has already, and whatever other clients write meanwhile.
 
 use std::collections::BTreeMap;
 
@@ -54,6 +54,8 @@ pub(crate) enum CapacityError {
         size(*needed), size(*limit), consequence(*evicts)
     )]
     Server { address: Address, needed: u64, limit: u64, evicts: bool },
+    #[error("database {db} needs {}, but its database-maxmemory is {}; {IGNORE_HINT}", size(*needed), size(*limit))]
+    Database { db: u32, needed: u64, limit: u64 },
     #[error("the disk of the server at {0} is full; {DISK_HINT}")]
     DiskFull(Address),
     #[error("the server at {address} needs about {} of disk space, but has {}; {DISK_HINT}", size(*needed), size(*free))]
@@ -70,6 +72,8 @@ pub(super) struct Capacity {
     shards: Vec<Shard>,
     /// By host and process ID.
     servers: BTreeMap<(String, u64), Server>,
+    /// The setting `database-maxmemory`; empty if the user may not read it.
+    quotas: BTreeMap<u32, u64>,
     has_import_margin: bool,
     allows_full_cache: bool,
     pub(super) evicts: bool,
@@ -94,7 +98,15 @@ struct Server {
 
 impl Capacity {
     pub(super) fn read(target: &Target) -> Result<Capacity> {
-        Ok(Capacity::of_leaders(target)?.with_servers(target))
+        let command = ["CONFIG", "GET", "database-maxmemory"];
+        let setting = target.leader(0).run(|connection| connection.call_if_allowed(&command))?;
+        let setting = setting.map(|reply| reply.element(1).text()).unwrap_or_default();
+        let quota = |pair: &str| {
+            let (db, bytes) = pair.split_once('=')?;
+            Some((db.parse().ok()?, bytes.parse().ok()?))
+        };
+        let quotas = setting.split(',').filter_map(quota).collect();
+        Ok(Capacity { quotas, ..Capacity::of_leaders(target)? }.with_servers(target))
     }
 
     /// Leaves out `server-memory`, and so waits for no replica that is down.
@@ -179,6 +191,14 @@ impl Capacity {
             let needed = shards.iter().copied().map(needed_by).sum::<u64>() + headroom;
             let error = || CapacityError::Server { address: address.clone(), needed, limit: *limit, evicts };
             fit = fit.max(self.fit(needed, *limit, merge).ok_or_else(error)?);
+        }
+        for (&db, &limit) in &self.quotas {
+            let needed = footprint.of_database(db);
+            fit = fit.max(self.fit(needed, limit, merge).ok_or(CapacityError::Database {
+                db,
+                needed,
+                limit,
+            })?);
         }
         for (index, shard) in self.shards.iter().enumerate() {
             let Some(limit) = shard.limit else { continue };

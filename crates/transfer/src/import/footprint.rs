@@ -1,5 +1,7 @@
 //! The memory that an import needs on each shard of the target, in accounted bytes.
 
+use std::collections::BTreeMap;
+
 use kvorum_keyspace::{SLOTS, slot_of};
 
 use crate::destination::model::KeySize;
@@ -10,6 +12,8 @@ pub(super) struct Footprint {
     shards: Vec<u64>,
     /// The overhead that is counted for each slot of each database.
     slots: Vec<u64>,
+    /// The bytes of the added keys, by their shard and their database.
+    databases: BTreeMap<(usize, u32), u64>,
     /// The size of the largest key.
     pub(super) largest: u64,
     /// The free memory that a shard needs for the largest write, beyond the data that it adds.
@@ -19,6 +23,11 @@ pub(super) struct Footprint {
 impl Footprint {
     pub(super) fn of_shard(&self, shard: usize) -> u64 {
         self.shards.get(shard).copied().unwrap_or(0)
+    }
+
+    /// The most that the added keys of a database take on one shard.
+    pub(super) fn of_database(&self, db: u32) -> u64 {
+        self.databases.iter().filter(|((_, own), _)| *own == db).map(|(_, bytes)| *bytes).max().unwrap_or(0)
     }
 
     pub(super) fn total(&self) -> u64 {
@@ -40,6 +49,7 @@ impl Footprint {
         let overhead = size.slot_bytes.saturating_sub(*counted);
         *counted += overhead;
         self.add(shard, size.bytes + overhead);
+        *self.databases.entry((shard, entry.db)).or_default() += size.bytes + overhead;
         self.largest = self.largest.max(size.bytes);
         if entry.value.module_kind().is_some() {
             // RESTORE holds the decompressed fields until the value is complete.

@@ -47,7 +47,19 @@ async fn commands_stay_in_the_database(addr: &str) -> Result<()> {
     web.expect(&script).await?;
     let info = web.reply_to("INFO everything").await?;
     ensure!(!info.contains("db0"), "{info}");
-    web.expect("FLUSHDB => OK").await
+    let in_script =
+        web.reply_to("EVAL return{redis.call('INFO','keyspace'),redis.call('MEMORY','STATS')} 0").await?;
+    ensure!(
+        in_script.contains("db1:") && !in_script.contains("db0") && !in_script.contains("db.0"),
+        "{in_script}"
+    );
+    let script = format!(
+        "FLUSHDB => OK
+         CLIENT SETINFO LIB-NAME SE.Redis; SELECT 0; GET __Booksleeve_TieBreak; SCRIPT EXISTS none => 0
+         GET secret => {DENIED}
+         SELECT 2 => {DENIED}"
+    );
+    web.expect(&script).await
 }
 
 /// The changes of database 0 come first, so a message about them would precede the expected one.

@@ -3,7 +3,7 @@
 use crate::command::{
     AT_ONCE, Answer, Call, DONE, IN_ORDER, at_once, by_server, help, integer, serve, table,
 };
-use kvorum_keyspace::{Command, Error, Run, Sink};
+use kvorum_keyspace::{Command, DatabaseUse, Error, Run, Sink};
 use ring::rand::{SecureRandom, SystemRandom};
 
 const ADMIN: &str = "admin noscript loading stale";
@@ -68,6 +68,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("acl", -2, R
             "Lists ACL categories, or the commands in one",
         ),
         serve("acl|dryrun", -4, &by_server(AT_ONCE).on_server())
+            .using_databases(DatabaseUse::Described)
             .flags("inspects")
             .flags(ADMIN)
             .usage("username command [arg [arg ...]]")

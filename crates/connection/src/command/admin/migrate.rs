@@ -2,10 +2,11 @@
 
 use crate::command::{IN_ORDER, by_server, serve};
 use kvorum_keyspace::command::{Begin, Find, KeySpec, key};
-use kvorum_keyspace::{Args, Command};
+use kvorum_keyspace::{Args, Command, DatabaseUse};
 use std::ops::Range;
 
-pub(in crate::command) static COMMANDS: &[Command] = &[serve("migrate", -6, &by_server(IN_ORDER).using_keys().across_servers())
+pub(in crate::command) static COMMANDS: &[Command] = &[serve("migrate", -6, &by_server(IN_ORDER).across_servers())
+    .using_databases(DatabaseUse::Selected)
     .flags("write movablekeys callable")
     .keys(&[
         key(3, "RW access delete"),

@@ -5,13 +5,14 @@ use crate::command::endpoint::require_standalone;
 use crate::command::{AT_ONCE, Answer, Call, DONE, IN_ORDER, by_server, integer, serve};
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use kvorum_keyspace::{Command, Error, Outcome, Sink};
+use kvorum_keyspace::{Command, DatabaseUse, Error, Outcome, Sink};
 use std::io;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 pub(in crate::command) static COMMANDS: &[Command] = &[
     serve("sync", 1, &by_server(IN_ORDER).or_else(sync_without_data))
+        .using_databases(DatabaseUse::All)
         .flags("admin noscript no_async_loading no_multi audited")
         .about("server", "1.0.0", "Sends the shard's data as an RDB file, and closes the connection"),
     serve("replconf", -1, &by_server(AT_ONCE).or_else(set_options))

@@ -6,7 +6,7 @@ use crate::command::session::Session;
 use crate::command::{Answer, Call, DONE, Next, ProxyStep, at_once, check_name, in_order, integer, serve};
 use crate::port::{Port, REDIS_VERSION};
 use kvorum_cluster::Mode;
-use kvorum_keyspace::{Args, Command, Error, Outcome, Sink};
+use kvorum_keyspace::{Args, Command, DatabaseUse, Error, Outcome, Sink};
 use kvorum_resp::{Protocol, RespSink};
 
 pub(in crate::command) static COMMANDS: &[Command] = &[
@@ -43,6 +43,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[
         .flags("noscript loading stale fast no_auth allow_busy runs_in_multi for_subscribers")
         .about("connection", "6.2.0", "Resets the state of the connection"),
     serve("monitor", 1, &at_once(monitor).stateful().in_proxy(ProxyStep::Monitor).on_server())
+        .using_databases(DatabaseUse::All)
         .flags("admin noscript loading stale")
         .about("server", "1.0.0", "Shows all commands as they arrive"),
     serve("readonly", 1, &at_once(readonly).stateful().in_cluster().as_one_node(topology::accept))

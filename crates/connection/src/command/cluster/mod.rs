@@ -6,7 +6,7 @@ pub mod replication;
 use super::endpoint::topology;
 use super::{Answer, Call, DONE, help, in_order, observing, serve};
 use crate::command::{IN_ORDER, OBSERVING, by_server};
-use kvorum_keyspace::{Command, Error, Run, Sink, slot_of};
+use kvorum_keyspace::{Command, DatabaseUse, Error, Run, Sink, slot_of};
 
 pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Container)
     .flags("callable")
@@ -15,8 +15,9 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
         serve(
             "cluster|countkeysinslot",
             3,
-            &by_server(IN_ORDER).using_keys().in_cluster().across_servers(),
+            &by_server(IN_ORDER).in_cluster().across_servers(),
         )
+        .using_databases(DatabaseUse::Selected)
         .flags("stale")
         .usage("slot")
         .about("cluster", "3.0.0", "Counts a slot's keys"),
@@ -27,8 +28,9 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
         serve(
             "cluster|getkeysinslot",
             4,
-            &by_server(IN_ORDER).using_keys().in_cluster().across_servers(),
+            &by_server(IN_ORDER).in_cluster().across_servers(),
         )
+        .using_databases(DatabaseUse::Selected)
         .flags("stale")
         .tips("nondeterministic_output")
         .usage("slot count")
@@ -168,6 +170,7 @@ pub(super) static COMMANDS: &[Command] = &[Command::new("cluster", -2, Run::Cont
             .usage("<IMPORT start-slot end-slot [start-slot end-slot ...] | CANCEL <ID task-id | ALL> | STATUS <[ID task-id] | [ALL]>>")
             .about("cluster", "8.4.0", "Starts, cancels or lists slot migrations"),
         serve("cluster|slot-stats", -4, &by_server(IN_ORDER).in_cluster())
+            .using_databases(DatabaseUse::All)
             .flags("loading stale")
             .tips("nondeterministic_output request_policy:all_shards")
             .usage("<SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]>")

@@ -2,9 +2,10 @@
 
 use crate::command::{IN_ORDER, Service, by_server, help, in_order};
 use kvorum_keyspace::command::debug;
-use kvorum_keyspace::{Command, Error, Run};
+use kvorum_keyspace::{Command, DatabaseUse, Error, Run};
 
 pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("debug", -2, Run::Container)
+    .using_databases(DatabaseUse::All)
     .flags("admin noscript loading stale protected callable")
     .about("server", "1.0.0", "Provides tools for test suites")
     .internal()

@@ -1,7 +1,7 @@
 //! The rows of HOTKEYS.
 
 use crate::command::{IN_ORDER, by_server, help, in_order, serve};
-use kvorum_keyspace::{Command, Run};
+use kvorum_keyspace::{Command, DatabaseUse, Run};
 
 pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("hotkeys", -2, Run::Container)
     .flags("callable")
@@ -17,6 +17,7 @@ pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("hotkeys", -
             .tips("request_policy:special")
             .about("server", "8.6.0", "Stops profiling keys, and keeps the profile"),
         serve("hotkeys|get", 2, &by_server(IN_ORDER).across_servers())
+            .using_databases(DatabaseUse::All)
             .flags("admin noscript inspects")
             .tips("nondeterministic_output request_policy:special response_policy:special")
             .about("server", "8.6.0", "Returns the key profile"),

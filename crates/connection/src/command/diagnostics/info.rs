@@ -1,10 +1,11 @@
 //! The row of INFO.
 
 use crate::command::{Timing, by_server, serve};
-use kvorum_keyspace::{Args, Command};
+use kvorum_keyspace::{Args, Command, DatabaseUse};
 
 pub(in crate::command) static COMMANDS: &[Command] =
     &[serve("info", -1, &by_server(timing).using_counters().across_servers())
+        .using_databases(DatabaseUse::Described)
         .flags("loading stale shows_role callable")
         .categories("dangerous")
         .tips("nondeterministic_output request_policy:all_shards response_policy:special")

@@ -1,13 +1,14 @@
 //! The rows of SLOWLOG.
 
 use crate::command::{IN_ORDER, by_server, help, in_order, serve};
-use kvorum_keyspace::{Command, Run};
+use kvorum_keyspace::{Command, DatabaseUse, Run};
 
 pub(in crate::command) static COMMANDS: &[Command] = &[Command::new("slowlog", -2, Run::Container)
     .flags("callable")
     .about("server", "2.2.12", "Inspects the slow log")
     .subcommands(&[
         serve("slowlog|get", -2, &by_server(IN_ORDER).across_servers())
+            .using_databases(DatabaseUse::All)
             .flags("admin loading stale inspects")
             .tips("request_policy:all_nodes nondeterministic_output")
             .usage("[count]")

@@ -28,7 +28,7 @@ use crate::stats::notices::Notice;
 use kvorum_cluster::{Lineage, Mode, StoredUser};
 use kvorum_config::ClientLimitValues;
 use kvorum_endpoint::ClusterView;
-use kvorum_keyspace::{Args, Command, Error, Flags, Sink};
+use kvorum_keyspace::{Args, Command, DatabaseUse, Error, Flags, Sink};
 use kvorum_replica::MessageId;
 use kvorum_resp::{Protocol, RespSink};
 use serde::{Deserialize, Serialize};
@@ -262,7 +262,8 @@ pub fn run(Call { session, args, context, out, .. }: Call<'_>) -> Answer {
     let admitted = admit_forwarded(session, forwarded, context.port);
     client.select(own.0);
     let command = admitted?;
-    let used_db = if uses_database(command) || describes_database(command) { db } else { 0 };
+    let used_db =
+        if uses_database(command) || command.database_use() == DatabaseUse::Described { db } else { 0 };
     if used_db != 0 && uses_database(command) {
         let select = lookup(b"select").ok_or(Error::SYNTAX)?;
         session.permit(select, &[b"select", args[4]], Context::Request, context.port)?;
@@ -324,12 +325,7 @@ fn admit_forwarded(session: &Session, args: Args<'_>, port: &Port) -> Result<&'s
 /// Whether a forwarded command reads or changes keys. The others need no SELECT permission.
 fn uses_database(command: &Command) -> bool {
     let is_debug = lookup(command.container().as_bytes()).is_some_and(|top| top.flags.has(Flags::PROTECTED));
-    is_debug || service(command).is_none_or(|service| service.uses_keys)
-}
-
-/// Whether the reply of a command without keys depends on the selected database.
-fn describes_database(command: &Command) -> bool {
-    matches!(command.name, "info" | "acl|dryrun")
+    is_debug || service(command).is_none() || command.database_use() == DatabaseUse::Selected
 }
 
 fn write_wrapped(call: Option<ForwardedCall>, inner: &RespSink, out: &mut RespSink) {

@@ -390,6 +390,7 @@ impl Session {
             // As in Redis, SORT looks at its options when it runs.
             Some(Err(Denial::Sort(_))) if context == Context::Queue => Ok(()),
             Some(Err(Denial::Channel(_))) if self.subscribes_to_events(top) => Ok(()),
+            Some(Err(Denial::Database(_))) if self.selects_for_tie_breaker(top, args) => Ok(()),
             None | Some(Ok(())) => Ok(()),
             Some(Err(denial)) => {
                 let command = acl::named(top, args);
@@ -403,6 +404,14 @@ impl Session {
                 Err(denial.error(command, context, self.client.login().name()))
             }
         }
+    }
+
+    /// Whether `adaptations::TIE_BREAKER_DATABASE` applies to a request.
+    fn selects_for_tie_breaker(&self, command: &Command, args: Args<'_>) -> bool {
+        let adaptation = crate::adaptations::TIE_BREAKER_DATABASE;
+        command::selects_database(command)
+            && args[1] == b"0"
+            && self.client.with_profile(|profile| adaptation.applies_to(&profile.lib_name))
     }
 
     /// Whether a command is a subscription on the Sentinel port that needs no channel permissions.

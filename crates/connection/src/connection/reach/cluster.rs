@@ -4,17 +4,16 @@
 //! as the first shard's leader and redirects the keys of other shards.
 
 use super::*;
-use crate::port::tie_breaker;
+use crate::adaptations::is_tie_breaker_read;
 use kvorum_cluster::ShardId;
 use kvorum_endpoint::round::{CROSS_SLOT, check_queued, crosses_slots};
 use kvorum_keyspace::Error;
 
 impl<R: Backend, S: Socket> Connection<R, S> {
-    /// Whether a request reads the tie-breaker of an endpoint that has one. Almost all fail the first comparison.
+    /// Whether a request reads the tie-breaker of an endpoint that has one.
     #[inline]
     pub(in crate::connection) fn reads_tie_breaker(&self, args: Args<'_>, db: u16) -> bool {
-        matches!(args, [verb, key] if *key == tie_breaker::KEY && verb.eq_ignore_ascii_case(b"GET"))
-            && db == 0
+        is_tie_breaker_read(db, args)
             && matches!(self.session.reach, Reach::Cluster { via_base_port: false, .. })
             && self.shared.port.settings.start.tiebreaker_address.0.is_some()
     }

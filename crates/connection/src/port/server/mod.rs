@@ -86,9 +86,16 @@ pub struct CommandSet {
 }
 
 /// Runs a server command that a script calls, such as INFO, with the script's database and arguments.
-/// The flag says whether the script came from an endpoint.
 type ScriptCall =
-    fn(&dyn OpenPort, bool, &'static Command, (u16, Args<'_>), Protocol, &mut dyn Sink) -> Outcome;
+    fn(&dyn OpenPort, ScriptCaller, &'static Command, (u16, Args<'_>), Protocol, &mut dyn Sink) -> Outcome;
+
+/// The client whose script calls a server command.
+pub struct ScriptCaller {
+    /// Whether the script came from an endpoint.
+    pub is_for_endpoint: bool,
+    /// Its user, unless that may do everything.
+    pub user: Option<Arc<crate::acl::User>>,
+}
 
 /// The values in a server's configuration that apply to the whole cluster.
 #[derive(Clone, Debug)]

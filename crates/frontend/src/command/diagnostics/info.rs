@@ -115,7 +115,7 @@ pub(in crate::command) fn visible_databases(client: &Client, count: u16) -> Vec<
     (0..count).filter(|db| client.sees_database(*db)).collect()
 }
 
-/// The fields that describe the selected database. Queues such as BullMQ check that their keys cannot be evicted.
+/// The fields that describe the selected database. Job queues check that their keys cannot be evicted.
 pub(in crate::command) fn selected_fields(
     topology: Option<&Topology>,
     db: u16,

@@ -2,9 +2,11 @@
 
 use crate::command::role::session_of;
 use futures::FutureExt;
+use kvorum_connection::acl::Login;
 use kvorum_connection::client::Clients;
 use kvorum_connection::command::{self, Call, Next};
 use kvorum_connection::port::OpenPort;
+use kvorum_connection::port::server::ScriptCaller;
 use kvorum_keyspace::{Args, Command, Error, Flags, Outcome, Sink};
 use kvorum_resp::{Protocol, RespSink};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,7 +16,7 @@ const WAITS: Error = Error::new("ERR This Redis command is not allowed from scri
 /// Runs a command for a client of its own, so that it changes no connection.
 pub(crate) fn serve(
     open: &dyn OpenPort,
-    is_for_endpoint: bool,
+    caller: ScriptCaller,
     command: &'static Command,
     (db, args): (u16, Args<'_>),
     protocol: Protocol,
@@ -23,12 +25,13 @@ pub(crate) fn serve(
     // A script cannot wait for other servers, so commands such as INFO describe its own shard.
     let endpoint = open.port().server.all_ports.endpoint();
     let is_immediate = command::endpoint::is_immediate(command) && !command.flags.has(Flags::BLOCKING);
-    let endpoint = endpoint.filter(|_| is_for_endpoint && is_immediate);
+    let endpoint = endpoint.filter(|_| caller.is_for_endpoint && is_immediate);
     let open = endpoint.as_deref().map_or(open, |endpoint| endpoint as &dyn OpenPort);
     let (port, replica) = (open.port(), open.backend());
     let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let client = Clients::default().enter(nowhere, nowhere, -1);
     client.select(db);
+    client.set_login(Login { user: caller.user, proof: None });
     client.set_protocol(protocol);
     let (session, out) = (&mut session_of(client, port), &mut RespSink::new(protocol));
     match command::run(Call { session, command, args, context: open.context(replica.as_deref()), out })? {

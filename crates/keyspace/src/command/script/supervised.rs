@@ -9,7 +9,7 @@ use super::sources::SourceCall;
 use super::{Call, answer};
 use crate::access::supervisor::ScriptMemory;
 use crate::{
-    Args, Called, Error, Halt, Outcome, Reader, Run, SLOTS, Sink, Slot, Supervisor,
+    Args, Called, Error, FullDatabases, Halt, Outcome, Reader, Run, SLOTS, Sink, Slot, Supervisor,
     command::{Command, Flags, routed, work},
     scratch,
 };
@@ -81,6 +81,7 @@ pub(super) fn run(
     match (halt, end) {
         (_, Err(_)) => Err(FAULT),
         (Some(Halt::Strayed), _) => Err(crate::cross_slot::refusals::UNDECLARED_KEY),
+        (Some(Halt::Quota), _) => Err(Error::OVER_QUOTA),
         (Some(Halt::Copies), _) => Err(COPY_TOO_LARGE),
         (Some(Halt::Effects), _) => Err(TOO_MANY_WRITES),
         (Some(Halt::Memory), _) | (None, Ok(End::OutOfMemory))
@@ -183,6 +184,16 @@ impl Supervised<'_, '_, '_> {
             }),
             (Run::Write(run), Data::Writes(writer)) => writer.with_db(*db, |writer| {
                 self.supervisor.record_write();
+                // An error would leave its earlier writes in place. Going on would let a script that trims a little
+                // before it adds, as rate limiters do, fill the server.
+                let is_full = |databases: FullDatabases| databases.admit(command, *db, args).is_err();
+                if !*may_grow
+                    && is_full(context.full_databases)
+                    && is_full(writer.keyspace().full_databases())
+                {
+                    self.supervisor.halt(Halt::Quota);
+                    return Ok(());
+                }
                 writer.admit_part(command, args)?;
                 writer.admit_expiry(command, args)?;
                 let is_long = is_long(&writer.reader());

@@ -17,6 +17,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .categories("dangerous keyspace")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .usage("[ASYNC | SYNC]")
+        .using_databases(crate::DatabaseUse::All)
         .about("server", "1.0.0", "Empties all databases"),
     write("flushdb", -1, flushdb)
         .flags("audited all_keys flushes_database")
@@ -30,6 +31,7 @@ pub(super) static COMMANDS: &[Command] = &[
         .refused_in_cluster(|_| Some(Error::new("ERR SWAPDB is not allowed in cluster mode")))
         .leaves_database(|_, _| Some("SWAPDB"))
         .database_arguments(|_| 1..3)
+        .using_databases(crate::DatabaseUse::None)
         .usage("index1 index2")
         .about("server", "4.0.0", "Exchanges the contents of two databases"),
     Command::new("memory", -2, Run::Container).subcommands(&[memory::USAGE]),

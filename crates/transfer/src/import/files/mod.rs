@@ -99,7 +99,7 @@ pub(super) fn import(args: &Args) -> Result<()> {
     let will_evict = after.evicts && after.check(&Footprint::default(), Merge::Resume).is_err();
     if args.ignore_memory && (has_evicted || will_evict) {
         say(format_args!(
-            "Sent {}. The target is full, and keeps only some of them.",
+            "Sent {}. The target is full and evicts keys, so it may keep only some of them.",
             counted(copied.keys, "key")
         ));
         return Ok(());
