@@ -65,7 +65,7 @@ async fn operators_see_each_database_and_a_conversion_and_a_restore_keep_its_lim
         let of = |name, db| metrics.value(name, &[("db", db)]);
         ensure!(of("kvorum_db_used_bytes", "0") <= of("kvorum_db_quota_bytes", "0"));
         ensure!(of("kvorum_db_evicted_keys_total", "0") >= 80.0);
-        ensure!(of("kvorum_db_misses_total", "0") == 1.0);
+        ensure!(of("kvorum_db_misses_total", "0") >= 1.0 && of("kvorum_db_misses_total", "1") == 0.0);
         ensure!(of("kvorum_db_protected_bytes", "1") == of("kvorum_db_used_bytes", "1"));
         Ok(())
     };

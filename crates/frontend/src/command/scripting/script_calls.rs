@@ -31,9 +31,9 @@ pub(crate) fn serve(
     let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let client = Clients::default().enter(nowhere, nowhere, -1);
     client.select(db);
-    client.set_login(Login { user: caller.user, proof: None });
     client.set_protocol(protocol);
     let (session, out) = (&mut session_of(client, port), &mut RespSink::new(protocol));
+    session.client.set_login(Login { user: caller.user, proof: None });
     match command::run(Call { session, command, args, context: open.context(replica.as_deref()), out })? {
         Next::Continue => replay(out.bytes(), script).ok_or(WAITS),
         Next::Later(later) if later.is_optional => {
