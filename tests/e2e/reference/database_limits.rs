@@ -94,7 +94,7 @@ async fn operators_see_each_database_and_a_conversion_and_a_restore_keep_its_lim
     operate(&cluster, "convert --yes")?;
     let dir = tempfile::tempdir()?;
     succeed(&mut backup(&cluster, 1, dir.path()))?;
-    let mut restored = prepare(Shape { servers: 1, leader_ports: true, ..Shape::default() })?;
+    let mut restored = prepare(Shape { servers: 1, shards: 1, leader_ports: true, ..Shape::default() })?;
     succeed(&mut restore(dir.path(), &restored, &[1], ""))?;
     crate::suite::operate::backup::start(&mut restored).await?;
     let proxy = Proxy::start(&restored, &[]).await?;
