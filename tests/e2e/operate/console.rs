@@ -455,7 +455,7 @@ async fn the_board_and_the_alerts_ask_for_metrics_that_exist() -> Result<()> {
     ensure!(asked.len() > 15, "few metrics are asked for: {asked:?}");
     let cluster = Cluster::start(Shape::standalone(1, "none")).await?;
     let mut client = cluster.connect(1, 0).await?;
-    for line in ["SET k v", "GET k", "INCR k"] {
+    for line in ["CONFIG SET database-maxmemory 0=1mb", "SET k v", "GET k", "INCR k"] {
         client.call(&words(line)).await?;
     }
     let text = http::get(&cluster.http_addr(1), "/metrics").await?.body;

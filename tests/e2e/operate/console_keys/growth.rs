@@ -28,7 +28,8 @@ async fn a_restricted_user_sees_zones_databases_its_prefixes_and_long_series() -
     run(&mut admin, RESTRICT).await?;
 
     let page = &mut open(&cluster, "memory")?;
-    shows(page, VISIBLE, r"Share\s+0\s+0, 1, 2\s+50\s[^]*2\s+2\s+2\s[^]*Log in with").await?;
+    let databases = r"Evicted\s+0\s+0, 1, 2\s+50\s[^]*noeviction[^]*2\s+2\s+2\s[^]*Log in with";
+    shows(page, VISIBLE, databases).await?;
     log_in(page, "app").await?;
     shows(page, PREFIXES, r"^(?![^]*private)[^]*x>\*:\s+30\s+3\d kB[^]*x>x:\s+10\s[^]*All 50 keys").await?;
     ensure!(check_rendering(page)?.matches(MARKUP).count() == 2);
