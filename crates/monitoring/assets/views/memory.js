@@ -35,10 +35,10 @@ const DATABASE_COLUMNS = [
 
 /** @type {import("../lib/table.js").Column<DatabaseSize>[]} */
 const LIMIT_COLUMNS = [
-  { title: "Policy", value: ({ policy }) => policy ?? "" },
-  numberColumn("Quota per shard", ({ quota }) => quota, bytes),
-  numberColumn("Hit ratio", ({ hits, misses }) => hits + misses ? hits / (hits + misses) : null, percent),
-  numberColumn("Evicted", ({ evicted_keys }) => evicted_keys, count),
+  { title: "Policy", classes: ".wide", value: ({ policy }) => policy ?? "" },
+  numberColumn("Quota per shard", ({ quota }) => quota, bytes, ".wide"),
+  numberColumn("Hit ratio", ({ hits, misses }) => hits + misses ? hits / (hits + misses) : null, percent, ".wide"),
+  numberColumn("Evicted", ({ evicted_keys }) => evicted_keys, count, ".wide"),
 ]
 
 /**
