@@ -1,7 +1,7 @@
 //! Refused requests and logins: their errors, and ACL LOG. A server has one log for all its ports.
 
 use super::Denial;
-use crate::stats::clock::wall_time;
+use crate::stats::{DENIAL_REASONS, clock::wall_time};
 use kvorum_keyspace::{Args, Command, Error, Sink};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    pub const WORDS: [&str; 5] = ["auth", "command", "key", "channel", "database"];
+    pub const WORDS: [&str; DENIAL_REASONS] = ["auth", "command", "key", "channel", "database"];
 
     /// Says that a user may not use this command, key, channel or database.
     pub fn describe(self, user: &[u8], object: &[u8]) -> Vec<u8> {

@@ -48,6 +48,9 @@ impl CommandIndex {
     }
 }
 
+/// The number of kinds of denials that are counted apart.
+pub const DENIAL_REASONS: usize = 5;
+
 /// Counters of one port since its start or the last CONFIG RESETSTAT.
 #[derive(Debug)]
 pub struct PortStats {
@@ -97,7 +100,7 @@ pub struct PortStats {
     /// Milliseconds in which the data were above `maxmemory` and no key could go: in all, and since that began last.
     pub exceeded_ms: [AtomicU64; 2],
     /// Failed logins and refused commands, by [`Reason`](crate::acl::Reason).
-    pub denials: [AtomicU64; crate::acl::Reason::WORDS.len()],
+    pub denials: [AtomicU64; DENIAL_REASONS],
     /// Times that a connection was held because there was no leader.
     pub holds: AtomicU64,
     rates: Mutex<Rates>,
