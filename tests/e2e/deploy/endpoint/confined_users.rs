@@ -46,7 +46,8 @@ async fn commands_stay_in_the_database(addr: &str) -> Result<()> {
     let mut web = log_in(addr).await?;
     web.expect(&script).await?;
     let info = web.reply_to("INFO everything").await?;
-    ensure!(!info.contains("db0"), "{info}");
+    // A random id may contain "db0" too.
+    ensure!(!info.contains("db0:") && !info.contains("db0_"), "{info}");
     let in_script =
         web.reply_to("EVAL return{redis.call('INFO','keyspace'),redis.call('MEMORY','STATS')} 0").await?;
     ensure!(
