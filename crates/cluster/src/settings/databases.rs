@@ -129,7 +129,11 @@ impl Layout {
 
     /// Whether that policy evicts for any database.
     pub fn evicts(&self) -> bool {
-        (0..self.databases).any(|db| self.policy(db).order.is_some())
+        let own = policy_numbers(&self.settings);
+        if own.is_empty() {
+            return self.policy(0).order.is_some();
+        }
+        own.into_iter().take(self.databases.into()).any(|number| Policy::numbered(number).order.is_some())
     }
 
     /// The quota that the settings give to a database.
