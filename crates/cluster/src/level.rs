@@ -21,6 +21,10 @@ const CHANGES: &[(u16, &str)] = &[
         5,
         "A pipeline at an endpoint or proxy takes effect in order across shards, and MSET and DEL are atomic.",
     ),
+    (
+        5,
+        "Proxies and endpoints read in one round trip, overlap the requests of a connection, and proxies can cache.",
+    ),
     (5, "An import suspends expiration only for the keys that it selects."),
     (5, "Random commands such as SRANDMEMBER draw independently in a transaction that writes."),
     (5, "The error of FUNCTION RESTORE and the transactions in MONITOR look as in Redis."),

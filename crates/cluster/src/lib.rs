@@ -33,6 +33,7 @@ pub use ids::{NodeId, ParseNodeIdError, ReplicaId, ServerId, ShardId};
 pub use kvorum_keyspace::SplitMix64;
 pub use leaders::failover::{FailoverEvent, FailoverWatch, MasterNames, Picture, SentinelId, quorum};
 pub use leaders::liveness::{Evidence, Heartbeat, Liveness, Outage, ServingLeaders};
+pub use leaders::mandate::{Ballot, Mandate};
 pub use leaders::{Leader, Leaders, ShownRole, View};
 pub use level::{
     BASE_LEVEL, FEATURE_LEVEL, Feature, FeatureLevel, NewerLevel, OLDEST_SERVED_LEVEL, UnservedLevel,
@@ -57,8 +58,8 @@ pub use shard::rounds::{
     Footprint, PartId, PartName, PreparedPart, RoundPart, RoundState, RunOrder, RunQueue,
 };
 pub use shard::sessions::{
-    BATCH_REPLY_BYTES, BatchEnd, BatchOptions, BatchRejection, BatchTag, LoggedReply, SESSION_EXPIRY_MS,
-    SESSION_LANES, SessionKey, SessionPart, Sessions,
+    BATCH_REPLY_BYTES, BatchEnd, BatchOptions, BatchRejection, BatchTag, LoggedReply, Predecessor,
+    SESSION_EXPIRY_MS, SESSION_LANES, SessionKey, SessionPart, Sessions,
 };
 pub use shard::settle::{Claim, Settlement, settle};
 pub use shard::{

@@ -153,6 +153,12 @@ pub enum Feature {
     DatabaseLimits,
     /// ACL rules confine users to databases, and tracking feeds name the database of a change.
     ConfinedUsers,
+    /// A batch of a session can depend on an earlier one, so that a connection has several in flight.
+    ChainedBatches,
+    /// Scripts run on top of the entries in flight, and their entry names the state that they saw.
+    OverlappingTrials,
+    /// Leaders tell a proxy how long it may cache a reply, and when it has all invalidations.
+    NearCache,
 }
 
 impl Feature {
@@ -226,7 +232,10 @@ impl Feature {
             | Feature::PreparedRounds
             | Feature::ProbeEcho
             | Feature::DatabaseLimits
-            | Feature::ConfinedUsers => 5,
+            | Feature::ConfinedUsers
+            | Feature::ChainedBatches
+            | Feature::OverlappingTrials
+            | Feature::NearCache => 5,
         }
     }
 }

@@ -40,6 +40,7 @@ pub use env::runtime::{block_in_place, blocking, copying, next_turn};
 pub use env::threads::Threads;
 pub use group::applied_log::{AppliedEntry, AppliedLog, LogReadError};
 pub use group::follower_reads::CatchUpError;
+pub use group::mandate::Mandate;
 pub use group::membership::MembershipError;
 pub use group::pause::ApplyPause;
 pub use group::{Group, InitializeError, Proposal, ReadError, TransferError};

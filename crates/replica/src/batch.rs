@@ -3,8 +3,9 @@
 use crate::batch_buffer::BatchBuffer;
 use crate::closure::Closure;
 use crate::sink::ReplySink;
+use crate::turn::{Stage, Turn};
 use bytes::Bytes;
-use kvorum_cluster::{BASE_LEVEL, BatchTag, Footprint, RunOrder, level_of};
+use kvorum_cluster::{BASE_LEVEL, BatchTag, Footprint, Predecessor, RunOrder, level_of};
 use kvorum_keyspace::argv::{self, Malformed};
 use kvorum_keyspace::{ArgVec, Args, Command, Flags, ScriptSlots, lookup};
 use kvorum_memory::copying;
@@ -48,6 +49,9 @@ pub struct Batch {
     user: u32,
     /// Set if the batch is a decided part of a round.
     run: Option<Box<RunOrder>>,
+    /// Set if other batches of its session may follow it.
+    turn: Option<Turn>,
+    is_witnessed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -211,8 +215,9 @@ impl Batch {
             assert!(self.run.is_none(), "a decided part would not run whole");
             let Batch { untouching, is_next, is_tried, refuses_growth, user, .. } = *self;
             let session = self.session.take();
+            let turn = self.turn.take();
             let mut prefix =
-                Batch { untouching, is_next, is_tried, refuses_growth, session, user, ..Batch::new() };
+                Batch { untouching, is_next, is_tried, refuses_growth, session, user, turn, ..Batch::new() };
             for (n, item) in self.iter().take(len).enumerate() {
                 prefix.push_packed(item.command, item.db, item.packed);
                 // A precaution may have set it.
@@ -259,6 +264,44 @@ impl Batch {
             return false;
         }
         self.run.is_none() && self.session.as_ref().is_some_and(|(_, closure)| closure.is_set())
+    }
+
+    /// Gives it a place among the batches that its connection has in flight.
+    pub fn set_turn(&mut self, turn: Turn) {
+        self.turn = Some(turn);
+    }
+
+    /// That place.
+    pub fn turn(&self) -> Option<&Turn> {
+        self.turn.as_ref()
+    }
+
+    /// The batch that must have run before this one.
+    pub fn predecessor(&self) -> Option<Predecessor> {
+        Some(self.turn.as_ref()?.previous.as_ref()?.name)
+    }
+
+    /// Whether no earlier batch of its connection is still running, so that it may bypass the log.
+    #[inline]
+    pub fn is_due(&self) -> bool {
+        self.turn.as_ref().is_none_or(|turn| matches!(turn.previous_stage(), Stage::Read | Stage::Written))
+    }
+
+    /// Tells its successor how far it has come.
+    pub fn record(&self, stage: Stage) {
+        if let Some(turn) = &self.turn {
+            turn.own.set(stage);
+        }
+    }
+
+    /// Notes that its endpoint asks the followers who leads, so that the leader need not.
+    pub fn set_witnessed(&mut self) {
+        self.is_witnessed = true;
+    }
+
+    /// See [`set_witnessed`](Self::set_witnessed).
+    pub fn is_witnessed(&self) -> bool {
+        self.is_witnessed
     }
 
     /// Makes it the `Run` of a prepared part.

@@ -10,6 +10,7 @@ mod closure;
 mod error;
 mod publication;
 mod sink;
+mod turn;
 mod waiter;
 
 pub use batch::{Batch, BatchItem, CHUNK_BYTES};
@@ -18,4 +19,5 @@ pub use closure::Closure;
 pub use error::{LeaderTransferError, MASTER_DOWN, ReadError, UsersError};
 pub use publication::{MessageId, Publication, RESEND_TIME};
 pub use sink::{ForwardedReplies, LongRead, ReplySink, SinkContents};
+pub use turn::{Progress, Stage, Turn};
 pub use waiter::{Revoker, Served, Waiter};

@@ -96,6 +96,7 @@ impl Coverage {
             Part::Assembled { .. } => "assembled",
             Part::Guard { chunked: 0, .. } => "guard",
             Part::Guard { .. } => "chunked-guard",
+            Part::Expect(_) => "expect",
             Part::Uses(_) => "uses",
             Part::Session(SessionPart::Open { .. }) => "open",
             Part::Session(SessionPart::Close { forgets: false, .. }) => "close",

@@ -183,6 +183,14 @@ pub enum Bug {
     SilentLinkStays,
     /// A new session is used although the shard's clock shows that the process was frozen.
     FreezeUnnoticed,
+    /// A read is confirmed by a vote that its witness has named before the read was sent.
+    VoteReused,
+    /// A batch runs although its predecessor has not.
+    PredecessorIgnored,
+    /// Scripts run as if the entries in flight changed nothing.
+    TrialIgnoresEntriesInFlight,
+    /// A proxy serves cached replies although it has not heard from their leader.
+    CacheOutlivesBarrier,
     /// An error has another text than in the release.
     TextChanged,
     /// A command costs a script one unit of work more than in the release.
@@ -210,7 +218,7 @@ pub enum Bug {
 }
 
 /// All bugs, with the names by which they are chosen.
-pub const BUGS: [(&str, Bug); 99] = [
+pub const BUGS: [(&str, Bug); 103] = [
     ("lease-without-restart-rule", Bug::LeaseWithoutRestartRule),
     ("acknowledge-before-sync", Bug::AcknowledgeBeforeSync),
     ("vote-forgotten", Bug::VoteForgotten),
@@ -298,6 +306,10 @@ pub const BUGS: [(&str, Bug); 99] = [
     ("pause-unnoticed", Bug::PauseUnnoticed),
     ("silent-link-stays", Bug::SilentLinkStays),
     ("freeze-unnoticed", Bug::FreezeUnnoticed),
+    ("vote-reused", Bug::VoteReused),
+    ("predecessor-ignored", Bug::PredecessorIgnored),
+    ("trial-ignores-entries-in-flight", Bug::TrialIgnoresEntriesInFlight),
+    ("cache-outlives-barrier", Bug::CacheOutlivesBarrier),
     ("text-changed", Bug::TextChanged),
     ("cost-changed", Bug::CostChanged),
     ("size-changed", Bug::SizeChanged),

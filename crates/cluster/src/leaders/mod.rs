@@ -3,6 +3,7 @@
 mod balance;
 pub(crate) mod failover;
 pub(crate) mod liveness;
+pub(crate) mod mandate;
 
 use crate::{Mode, Outage, Replica, ReplicaId, ServerId, Shard, ShardId, Topology};
 use std::{

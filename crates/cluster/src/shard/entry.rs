@@ -37,6 +37,7 @@ const EVICT: u8 = 9;
 const USES: u8 = 10;
 const MOVE: u8 = 11;
 const SHIFT: u8 = 17;
+const EXPECT: u8 = 35;
 
 /// The leader's decisions for a whole entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,6 +98,9 @@ pub enum Part<'a> {
         /// Length of further parts that came in chunks before; 0 for none.
         chunked: u64,
     },
+    /// Follows the guard of a trial that has run on top of entries in flight. The rest of the entry counts only if the
+    /// shard has this [fingerprint](crate::Trial::predicted_state). From level 5 on.
+    Expect(u64),
     /// Moves the clock and all stored times forward together, unless the shard has this clock offset already.
     Shift {
         /// The offset in the configuration that follows.
@@ -271,6 +275,12 @@ impl EntryBuilder {
         argv::put_varint(&mut self.bytes, index);
         argv::put_varint(&mut self.bytes, chunked);
         self
+    }
+
+    /// Adds a [`Part::Expect`].
+    pub fn expect(&mut self, fingerprint: u64) -> &mut EntryBuilder {
+        self.bytes.push(EXPECT);
+        self.extend(&fingerprint.to_le_bytes())
     }
 
     /// Adds the records of one command.
@@ -494,6 +504,11 @@ fn take_part<'a>(rest: &mut &'a [u8], level: u16) -> Option<Part<'a>> {
         GUARD if level.supports(Feature::ScriptEffects) => {
             *rest = after;
             Some(Part::Guard { index: argv::take_varint(rest).ok()?, chunked: argv::take_varint(rest).ok()? })
+        }
+        EXPECT if level.supports(Feature::OverlappingTrials) => {
+            let (fingerprint, after) = after.split_first_chunk()?;
+            *rest = after;
+            Some(Part::Expect(u64::from_le_bytes(*fingerprint)))
         }
         SHIFT if level.supports(Feature::ClockOffset) => {
             *rest = after;

@@ -14,6 +14,7 @@ pub(crate) mod epochs;
 mod history;
 pub(crate) mod moves;
 pub(crate) mod position;
+mod prediction;
 mod prefetch;
 mod recovered;
 pub(crate) mod rounds;
@@ -830,6 +831,12 @@ impl ShardMachine {
                                 .run(true, || self.apply_chunked((index, is_due), chunked, header, witness));
                         }
                         if !is_due {
+                            witness.skipped();
+                            return Ok(());
+                        }
+                    }
+                    Part::Expect(fingerprint) => {
+                        if fingerprint != self.fingerprint() {
                             witness.skipped();
                             return Ok(());
                         }

@@ -6,8 +6,8 @@
 use super::sessions::ReplyMeter;
 use super::{ApplyObserver, ReadTerms, RecordPrefetcher, Refusal, ShardMachine, Unobserved, owned_slots};
 use crate::{
-    BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, Part, RoundState, RunOrder,
-    SessionPart, Sessions, SplitMix64,
+    BatchRejection, BatchTag, Entry, EntryBuilder, EntryError, Header, Part, Predecessor, RoundState,
+    RunOrder, SessionPart, Sessions, SplitMix64,
 };
 use kvorum_keyspace::command::precaution;
 use kvorum_keyspace::scratch::{self, Demand};
@@ -38,6 +38,10 @@ pub struct Trial<'m> {
     before: (u64, Budget),
     /// Taken out of the replica, so that serving a waiter marks no lane.
     sessions: Sessions,
+    /// Set if the trial has begun with the entries in flight.
+    predicted: Option<Predicted>,
+    /// The batches of sessions that have run in this trial with all their commands.
+    whole: Vec<BatchTag>,
     /// The replica's rounds without the parts that this trial has run; `None` before the first.
     rounds: Option<RoundState>,
     /// At least the number of lanes that the admitted batches add.
@@ -50,7 +54,44 @@ pub struct Trial<'m> {
     effects_start: usize,
 }
 
+/// The state behind the entries in flight.
+#[derive(Debug)]
+struct Predicted {
+    fingerprint: u64,
+    sessions: Sessions,
+}
+
 impl ShardMachine {
+    /// Like [`trial`](Self::trial), on the state that the replica will have once it has applied these entries. `None`
+    /// if that cannot be predicted cheaply.
+    pub fn trial_behind<'a>(
+        &mut self,
+        in_flight: impl IntoIterator<Item = &'a [u8]>,
+        header: Header,
+        runner: fn(&mut dyn FnMut()),
+    ) -> Option<Trial<'_>> {
+        let first_index = self.applied.filter(|_| self.can_predict())? + 1;
+        let mut trial = self.trial(header, runner);
+        let machine = &mut *trial.machine;
+        machine.clock_ms = trial.before.0;
+        machine.sessions = trial.sessions.clone();
+        #[cfg(feature = "bugs")]
+        let in_flight = in_flight
+            .into_iter()
+            .filter(|_| !kvorum_bugs::has(kvorum_bugs::Bug::TrialIgnoresEntriesInFlight));
+        for (index, entry) in (first_index..).zip(in_flight) {
+            if !machine.predict(index, entry) {
+                return None;
+            }
+        }
+        machine.clock_ms = machine.clock_ms.max(header.clock_ms);
+        machine.keyspace.set_budget(header.budget);
+        machine.sessions.expire(machine.clock_ms);
+        let fingerprint = machine.fingerprint();
+        trial.predicted = Some(Predicted { fingerprint, sessions: std::mem::take(&mut machine.sessions) });
+        Some(trial)
+    }
+
     /// Begins a trial for an entry with this header, whose level the replica must have. `runner` is that of [`ApplyObserver::runner`].
     pub fn trial(&mut self, header: Header, runner: fn(&mut dyn FnMut())) -> Trial<'_> {
         let before = (self.clock_ms, self.keyspace.budget());
@@ -69,6 +110,8 @@ impl ShardMachine {
             runner,
             before,
             sessions,
+            predicted: None,
+            whole: Vec::new(),
             rounds: None,
             added_lanes: 0,
             is_exhausted: false,
@@ -172,8 +215,41 @@ impl Trial<'_> {
     /// Checks that the replicas will run a batch of a session. Otherwise it must stay out of the trial,
     /// because later scripts would see its writes.
     pub fn admit(&mut self, tag: BatchTag) -> Result<(), BatchRejection> {
-        self.added_lanes += self.sessions.check(tag, self.added_lanes)?;
+        self.added_lanes += self.sessions().check(tag, self.added_lanes)?;
         Ok(())
+    }
+
+    /// The same for a batch that follows another. It needs its entry even if it changes no key, so that it can be
+    /// followed in turn. The entry must not repeat this condition, because later scripts rely on the answer.
+    pub fn admit_behind(&mut self, tag: BatchTag, predecessor: Predecessor) -> Result<(), BatchRejection> {
+        let is_named = |it: &BatchTag| {
+            it.session == tag.session && Predecessor { lane: it.lane, number: it.number } == predecessor
+        };
+        if !self.whole.iter().rev().any(is_named) && !self.sessions().has_completed(tag.session, predecessor)
+        {
+            return Err(BatchRejection::NotDue);
+        }
+        self.admit(tag)?;
+        self.idle_bytes.get_or_insert(self.len_bytes());
+        Ok(())
+    }
+
+    /// Records that all commands of an admitted batch are in the entry.
+    pub fn record_whole(&mut self, tag: BatchTag) {
+        self.whole.push(tag);
+    }
+
+    fn sessions(&self) -> &Sessions {
+        self.predicted.as_ref().map_or(&self.sessions, |predicted| &predicted.sessions)
+    }
+
+    /// The value for [`Part::Expect`], if the trial has begun with entries in flight.
+    pub fn predicted_state(&self) -> Option<u64> {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::TrialIgnoresEntriesInFlight) {
+            return None;
+        }
+        self.predicted.as_ref().map(|predicted| predicted.fingerprint)
     }
 
     /// The same for the `Run` of a prepared part. It needs its entry even if it changes no key.

@@ -203,7 +203,7 @@ type AnyPart = (u8, u16, Vec<Vec<u8>>, u64);
 
 fn any_part() -> impl Strategy<Value = AnyPart> {
     let argv = prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..12);
-    (0u8..15, any::<u16>(), argv, any::<u64>())
+    (0u8..16, any::<u16>(), argv, any::<u64>())
 }
 
 fn part((kind, db, argv, number): &AnyPart) -> Part<'_> {
@@ -222,6 +222,7 @@ fn part((kind, db, argv, number): &AnyPart) -> Part<'_> {
         9 => Part::Uses(marks),
         10..13 => Part::Session(session_part(*db, *number, &argv[0])),
         13 => Part::Shift { offset_ms: *number, by_ms: u64::from(*db) },
+        14 => Part::Expect(*number),
         _ => Part::Move { step: Box::new(step(*db, *number)), piece: &argv[0] },
     }
 }
@@ -230,14 +231,23 @@ fn session_part(kind: u16, id: u64, bytes: &[u8]) -> SessionPart<'_> {
     let token = u128::from(id) << 61;
     let flag = id.is_multiple_of(2);
     let tag = BatchTag { session: id, lane: kind.into(), number: !id, is_resp3: flag };
-    match kind % 10 {
+    match kind % 11 {
         0 => SessionPart::Open { token },
         1 => SessionPart::Close { session: SessionKey { id, token }, forgets: flag },
         2 => SessionPart::Batch { tag, parts: id | 1, options: BatchOptions::default() },
         6 => SessionPart::Batch {
             tag,
             parts: id | 1,
-            options: BatchOptions { user: id as u32 | 1, is_metered: flag, run: None },
+            options: BatchOptions { user: id as u32 | 1, is_metered: flag, ..BatchOptions::default() },
+        },
+        10 => SessionPart::Batch {
+            tag,
+            parts: id | 1,
+            options: BatchOptions {
+                is_whole: true,
+                follows: flag.then_some(kvorum_cluster::Predecessor { lane: 3, number: id }),
+                ..BatchOptions::default()
+            },
         },
         7 => SessionPart::End,
         8 => SessionPart::Reply(LoggedReply::Referring { checksum: id as u32, record: bytes }),
@@ -271,6 +281,10 @@ fn step(kind: u16, id: u64) -> Step {
 fn exists_at(level: u16, part: &Part<'_>) -> bool {
     match part {
         Part::Guard { .. } | Part::Effects(_) => level.supports(Feature::ScriptEffects),
+        Part::Expect(_) => level.supports(Feature::OverlappingTrials),
+        Part::Session(SessionPart::Batch { options: BatchOptions { is_whole: true, .. }, .. }) => {
+            level.supports(Feature::ChainedBatches)
+        }
         Part::Evict(_) | Part::Uses(_) => level.supports(Feature::Eviction),
         Part::Move { .. } => level.supports(Feature::SlotMigration),
         Part::Session(
@@ -308,6 +322,7 @@ fn build(header: Header, parts: &[Part<'_>]) -> Vec<u8> {
             Part::Chunk { offset, total, bytes } => builder.chunk(*offset, *total, bytes),
             Part::Assembled { db, total } => builder.assembled(*db, *total),
             Part::Guard { index, chunked } => builder.guard(*index, *chunked),
+            Part::Expect(fingerprint) => builder.expect(*fingerprint),
             Part::Effects(records) => builder.effects(records),
             Part::Evict(victims) => builder.eviction(&[], victims),
             Part::Uses(uses) => builder.eviction(uses, &[]),

@@ -3,8 +3,8 @@
 use crate::support::{Rendered, growing, halting, pack};
 use kvorum_cluster::{
     BATCH_REPLY_BYTES, BatchOptions, BatchRejection, BatchTag, Configure, EntryBuilder, EntryError,
-    FEATURE_LEVEL, Header, LoggedReply, Mode, Phase, SESSION_EXPIRY_MS, SESSION_LANES, SessionKey,
-    SessionPart, ShardMachine, SplitMix64, Step, Unobserved,
+    FEATURE_LEVEL, Header, LoggedReply, Mode, Phase, Predecessor, SESSION_EXPIRY_MS, SESSION_LANES,
+    SessionKey, SessionPart, ShardMachine, SplitMix64, Step, Unobserved,
 };
 use kvorum_keyspace::command::blocking;
 use kvorum_keyspace::command::transaction::Transaction;
@@ -36,7 +36,18 @@ fn batch(tag: BatchTag, parts: u64) -> SessionPart<'static> {
 }
 
 fn metered(tag: BatchTag, parts: u64) -> SessionPart<'static> {
-    SessionPart::Batch { tag, parts, options: BatchOptions { user: 8, is_metered: true, run: None } }
+    SessionPart::Batch {
+        tag,
+        parts,
+        options: BatchOptions { user: 8, is_metered: true, ..BatchOptions::default() },
+    }
+}
+
+/// A metered batch that has all its commands, and may follow the one with this lane and number.
+fn chained(tag: BatchTag, parts: u64, follows: Option<(u32, u64)>) -> SessionPart<'static> {
+    let follows = follows.map(|(lane, number)| Predecessor { lane, number });
+    let options = BatchOptions { is_metered: true, is_whole: true, follows, ..BatchOptions::default() };
+    SessionPart::Batch { tag, parts, options }
 }
 
 impl Shard {
@@ -91,7 +102,11 @@ impl Shard {
 #[test]
 fn the_persisted_form_of_session_parts() {
     let session = SessionKey { id: 300, token: u128::from_le_bytes(*b"0123456789abcdef") };
-    let parts: [(_, &[u8]); 10] = [
+    let parts: [(_, &[u8]); 11] = [
+        (
+            chained(tag(session, 5, 6), 7, Some((2, 3))),
+            b"\x22\xac\x02\x05\x06\x00\x07\x00\x01\x01\x01\x02\x03",
+        ),
         (SessionPart::Open { token: session.token }, b"\x0c0123456789abcdef"),
         (SessionPart::Close { session, forgets: true }, b"\x0d\xac\x020123456789abcdef\x01"),
         (batch(tag(session, 5, 6), 7), b"\x0e\xac\x02\x05\x06\x00\x07"),
@@ -109,6 +124,38 @@ fn the_persisted_form_of_session_parts() {
     for (part, bytes) in parts {
         assert_eq!(EntryBuilder::new(HEADER).session(part).parts(), bytes);
     }
+}
+
+#[test]
+fn a_batch_runs_only_behind_a_predecessor_that_has_run_whole() {
+    let mut shard = Shard::new();
+    let session = shard.open();
+    let incr =
+        |shard: &mut Shard, part| shard.apply(|entry| entry.session(part).command(0, &pack("INCR {b}n")));
+    assert_eq!(incr(&mut shard, chained(tag(session, 1, 2), 1, Some((0, 1)))), "", "it has not arrived");
+    assert_eq!(incr(&mut shard, chained(tag(session, 0, 1), 1, None)), ":1");
+    assert_eq!(incr(&mut shard, chained(tag(session, 2, 3), 1, Some((1, 2)))), "", "it was skipped");
+    assert_eq!(incr(&mut shard, chained(tag(session, 1, 4), 1, Some((0, 1)))), ":2");
+    assert_eq!(
+        [(0, 1), (1, 4), (2, 3)].map(|it| shard.has_run(session, it.0, it.1)),
+        [true, true, false].map(Some)
+    );
+
+    assert_eq!(incr(&mut shard, batch(tag(session, 0, 5), 1)), ":3");
+    assert_eq!(
+        incr(&mut shard, chained(tag(session, 2, 6), 1, Some((0, 5)))),
+        "",
+        "it has unlogged commands"
+    );
+
+    shard.checks_snapshots = false;
+    shard.run(tag(session, 0, 7), &format!("SETRANGE b {BATCH_REPLY_BYTES} x"));
+    shard.apply(|entry| {
+        let cut = entry.session(chained(tag(session, 0, 8), 2, None));
+        cut.command(0, &pack("GETDEL b")).command(0, &pack("INCR {b}n"))
+    });
+    assert_eq!(shard.has_run(session, 0, 8), Some(true));
+    assert_eq!(incr(&mut shard, chained(tag(session, 2, 9), 1, Some((0, 8)))), "", "it has ended early");
 }
 
 #[test]

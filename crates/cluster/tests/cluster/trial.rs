@@ -2,7 +2,7 @@
 
 use crate::determinism::{Generator, configure, pack};
 use crate::support::{Rendered, Standalone, halting};
-use kvorum_cluster::{EntryBuilder, FEATURE_LEVEL, Header, ShardMachine, Unobserved};
+use kvorum_cluster::{EntryBuilder, FEATURE_LEVEL, Header, ShardMachine, Trial, Unobserved};
 use kvorum_keyspace::{Budget, Halt, argv, lookup};
 
 const TRIALS: u64 = 2_000;
@@ -12,7 +12,11 @@ type Step = (u16, Vec<u8>, u64);
 
 /// Tries some writes, of which the last one runs Lua. Returns the parts, the replies of the scripts, and the data at the end of the trial.
 fn try_all(machine: &mut ShardMachine, header: Header, steps: &[Step]) -> (Vec<u8>, Vec<String>, Vec<u8>) {
-    let (mut trial, mut replies) = (machine.trial(header, |work| work()), Rendered::default());
+    run_all(machine.trial(header, |work| work()), steps)
+}
+
+fn run_all(mut trial: Trial<'_>, steps: &[Step]) -> (Vec<u8>, Vec<String>, Vec<u8>) {
+    let mut replies = Rendered::default();
     for (db, packed, work) in steps {
         let args = argv::unpack(&mut packed.as_slice()).unwrap();
         let command = lookup(args[0]).unwrap().resolve(&args).unwrap();
@@ -115,6 +119,89 @@ fn invariant_a_trial_is_taken_back_exactly_and_redone_exactly() {
         killed > 100 && failed > 100 && served > 20 && expired > 50,
         "{killed} {failed} {served} {expired}"
     );
+}
+
+/// The leader applies each entry up to three entries late. The serial replica tries each script on its applied state.
+#[test]
+fn invariant_scripts_behind_entries_in_flight_equal_serial_execution() {
+    let mut log = Generator::new(47, 90);
+    let (mut leader, mut serial) = (ShardMachine::new(), ShardMachine::new());
+    let mut in_flight: Vec<Vec<u8>> = Vec::new();
+    let apply = |machine: &mut ShardMachine, entry: &[u8]| {
+        machine.apply(machine.applied().map_or(0, |last| last + 1), 1, entry, &mut Unobserved).unwrap();
+    };
+    let mut overlapped = 0;
+    for index in 0..TRIALS / 3 {
+        log.clock_ms += log.below(200);
+        let header = Header {
+            feature_level: FEATURE_LEVEL,
+            clock_ms: log.clock_ms,
+            seed: log.below(u64::MAX),
+            out_of_memory: false,
+            budget: Budget::NONE,
+        };
+        let mut entry = EntryBuilder::new(header);
+        let mut expected = None;
+        if index == 0 {
+            entry.configure(&configure(1));
+        } else if log.chance(20) {
+            entry.tick(log.below(10));
+        } else {
+            let steps = steps(&mut log);
+            let before = leader.snapshot().dump();
+            let trial = leader.trial_behind(in_flight.iter().map(Vec::as_slice), header, |work| work());
+            let tried = trial.map(|trial| (trial.predicted_state().unwrap(), run_all(trial, &steps)));
+            assert!(leader.snapshot().dump() == before, "trial {index} has left something");
+            let (parts, replies, data) = try_all(&mut serial, header, &steps);
+            entry.guard(index, 0);
+            if let Some((state, behind)) = tried {
+                assert_eq!(behind.1, replies, "trial {index}");
+                assert!(behind.0 == parts, "trial {index} has other effects");
+                overlapped += usize::from(!in_flight.is_empty());
+                entry.expect(state);
+            } else {
+                // Scripts that were rolled back stay in the cache of the replica that has tried them.
+                for entry in in_flight.drain(..) {
+                    apply(&mut leader, &entry);
+                }
+                try_all(&mut leader, header, &steps);
+            }
+            entry.extend(&parts);
+            expected = Some(data);
+        }
+        apply(&mut serial, in_flight.push_mut(entry.finish()));
+        assert!(expected.is_none_or(|data| serial.keyspace().dump() == data), "entry {index} was skipped");
+        while in_flight.len() > log.below(4) as usize {
+            apply(&mut leader, &in_flight.remove(0));
+        }
+    }
+    assert!(overlapped > 200, "{overlapped}");
+}
+
+#[test]
+fn a_trial_behind_an_entry_that_never_came_is_skipped() {
+    let mut shard = Standalone::new();
+    shard.run(&["SET n 1"]);
+    let header = Header {
+        feature_level: FEATURE_LEVEL,
+        clock_ms: shard.machine.clock_ms(),
+        seed: 1,
+        out_of_memory: false,
+        budget: Budget::NONE,
+    };
+    let set = |value| EntryBuilder::new(header).command(0, &pack(&["SET", "n", value])).clone().finish();
+    for (applied, expected) in [("20", ":21"), ("10", ":12")] {
+        let next = shard.machine.applied().unwrap() + 1;
+        let trial = shard.machine.trial_behind([&set("10")[..]], header, |work| work()).unwrap();
+        let state = trial.predicted_state().unwrap();
+        let (parts, ..) = run_all(trial, &[(0, pack(&COUNT), u64::MAX)]);
+        let script =
+            EntryBuilder::new(header).guard(next + 1, 0).expect(state).extend(&parts).clone().finish();
+        let term = shard.machine.term();
+        shard.machine.apply(next, term, &set(applied), &mut Unobserved).unwrap();
+        shard.machine.apply(next + 1, term, &script, &mut Unobserved).unwrap();
+        assert_eq!(shard.run(&["INCR n"]), [expected]);
+    }
 }
 
 const COUNT: [&str; 3] = ["EVAL", "return redis.call('SET', 'n', (redis.call('GET', 'n') or 0) + 1)", "0"];

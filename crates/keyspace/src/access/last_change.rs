@@ -41,6 +41,12 @@ impl Keyspace {
         last.unwrap_or(now)
     }
 
+    /// When a key or the first of its fields expires. That time may have passed.
+    pub fn first_deadline_of(&self, db: u16, key: &[u8]) -> Option<u64> {
+        let record = self.tables(db).get(key, self.locate(key))?;
+        record.deadline_ms.into_iter().chain(record.content.next_deadline()).min()
+    }
+
     fn last_change_of_key(&self, clock_ms: u64, db: u16, key: &[u8]) -> ChangePoint {
         let tables = self.tables(db);
         let at = self.locate(key);

@@ -22,6 +22,7 @@ pub(crate) mod state;
 mod stopwatch;
 #[cfg(test)]
 pub(crate) mod testing;
+mod witness;
 
 use crate::control::cancellation::Cancellation;
 use crate::local::config::{DOWN_AFTER, FollowerReads, NodeConfig, ReadMode};
@@ -42,7 +43,7 @@ use kvorum_cluster::{FeatureLevel, Note, ReplicaId, ServerId, ShardId, ShardMach
 use kvorum_keyspace::{NullSink, Slot, command::blocking};
 use kvorum_memory::MemoryPool;
 use kvorum_raft::{Environment, Group, NotLeased, SnapshotError, SnapshotStats, Status, TransferError};
-use kvorum_replica::{Batch, ReadError, ReplySink};
+use kvorum_replica::{Batch, ReadError, ReplySink, Stage};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -387,9 +388,18 @@ impl Shard {
         let mut pass: Option<ReadPass> = None;
         let mut must_wait = false;
         loop {
-            if let Err(error) = self.confirm_leadership().await {
+            if !self.is_confirmed_for(batch)
+                && let Err(error) = self.confirm_leadership().await
+            {
                 out.rewind(start);
                 return Err(error);
+            }
+            // After the confirmation, so that the reads of one connection share their wait for the majority.
+            if let Some(turn) = batch.turn().filter(|_| !batch.is_due())
+                && Box::pin(turn.await_previous(Stage::Read)).await == Stage::Failed
+            {
+                out.rewind(start);
+                return Err(ReadError::SessionClosed);
             }
             if pass.is_none() && !must_wait {
                 pass = self.pass_at_once(batch, out);
@@ -442,15 +452,15 @@ impl Shard {
 
     /// Like [`read`](Self::read), without waiting. Returns false, with `out` unchanged, if that is impossible.
     pub fn try_read(&self, batch: &Batch, out: &mut dyn ReplySink) -> bool {
-        let Inner { replica, group, read_mode, .. } = &*self.0;
+        let Inner { replica, group, .. } = &*self.0;
         let may_read = batch.writes() == 0
             && !batch.runs_lua()
-            && *read_mode == ReadMode::Lease
+            && batch.is_due()
             && self.0.displacement.reason().is_none()
             && replica.is_configured()
             && replica.clock.is_set()
             && !group.trails_followers()
-            && group.read_lease().is_ok();
+            && self.is_confirmed_for(batch);
         if !may_read {
             return false;
         }
@@ -603,6 +613,7 @@ impl Shard {
         // A client that polls an empty queue, or removes a key that is not there, costs no more than a read.
         if (batch.may_be_idle() || only_reads)
             && may_bypass
+            && batch.is_due()
             && self.serves()
             && let Some(pass) = self.pass_at_once(&batch, &*out)
         {
@@ -619,6 +630,7 @@ impl Shard {
             if is_answered && !self.honours(&pass, &batch, &*out) {
                 out.rewind(mark);
             } else if is_answered {
+                batch.record(Stage::Read);
                 let is_leased = lease.is_ok() && self.0.read_mode == ReadMode::Lease;
                 let has_led =
                     is_leased || Box::pin(self.confirm_leadership()).await.is_ok() && self.term() == term;
@@ -629,6 +641,10 @@ impl Shard {
                 out.rewind(mark);
                 return Err(SubmitError::NotLeader(batch, out));
             }
+        }
+        // The predecessor runs again after a failover, so no write may follow it.
+        if batch.turn().is_some_and(|turn| turn.previous_stage() == Stage::Read) {
+            return Err(SubmitError::TimedOut);
         }
         // A trial sends its own chunks.
         let large = batch.large(self.0.chunk_bytes).filter(|_| !is_tried).map_or(0, |item| item.packed.len());
@@ -643,6 +659,7 @@ impl Shard {
             (Upload::NotNeeded, None)
         };
         let has_concurrent_writers = self.0.concurrency.is_likely(batch.tag().map(|tag| tag.lane));
+        let progress = batch.turn().map(|turn| Arc::clone(&turn.own));
         let submission = Submission { upload, has_concurrent_writers, ..Submission::new(batch, out, reply) };
         let cancellation = submission.cancellation.clone();
         // Do not wait for room in the queue: this keeps batches in the order in which they are submitted. When the
@@ -653,6 +670,9 @@ impl Shard {
             Err(TrySendError::Closed(submission) | TrySendError::Full(submission)) => {
                 return Err(SubmitError::NotLeader(submission.batch, submission.out));
             }
+        }
+        if let Some(progress) = progress {
+            progress.set(Stage::Queued);
         }
         if let Some(uploaded) = uploaded {
             // Until the upload ends, the proposer applies its own time-outs, and nothing can be indefinite. An error

@@ -2,6 +2,7 @@
 
 pub(crate) mod applied_log;
 pub(crate) mod follower_reads;
+pub(crate) mod mandate;
 pub(crate) mod membership;
 pub(crate) mod pause;
 pub(crate) mod proposal;

@@ -164,6 +164,12 @@ impl FollowerLease {
         }
     }
 
+    /// The vote whose heartbeats this replica would acknowledge now.
+    pub(crate) fn followed(&self) -> Option<Vote> {
+        let state = self.state.lock();
+        state.vote.filter(|_| state.follows)
+    }
+
     /// The vote by which `me` leads, and when it was saved.
     pub(crate) fn leads(&self, me: u64) -> Option<(Vote, Duration)> {
         let state = self.state.lock();

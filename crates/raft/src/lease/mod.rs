@@ -47,6 +47,7 @@ use tokio::sync::Notify;
 use self::short::{Demand, Promises};
 use crate::{
     env::clock::Environment,
+    group::mandate::Mandate,
     types::{Membership, Vote},
 };
 
@@ -427,6 +428,25 @@ impl Lease {
             leader_state.term == term && leader_state.membership >= facts.membership
         });
         Some(of_term && self.quorum_sent(&facts).is_some_and(|sent| sent >= since))
+    }
+
+    /// See [`Group::mandate`](crate::Group::mandate).
+    pub(crate) fn mandate(&self) -> Option<Mandate> {
+        let facts = self.facts.lock();
+        let now = self.environment.now();
+        // Each change of the vote or the members ends the lease under this lock.
+        if nanos(now) >= self.until_ns.load(Ordering::Acquire) {
+            return None;
+        }
+        let [voters] = &facts.leader_state.as_ref()?.members.voters[..] else { return None };
+        let is_heard =
+            |voter: &u64| facts.acknowledged.get(voter).is_some_and(|sent| now < *sent + self.length);
+        let witnesses = voters.iter().copied().filter(is_heard).collect();
+        voters.contains(&self.me).then_some(Mandate {
+            vote: facts.vote?,
+            witnesses,
+            needed: voters.len() / 2,
+        })
     }
 
     /// When this leader sent the last request that a majority acknowledged, and the members of its group.

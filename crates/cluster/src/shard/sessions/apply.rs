@@ -10,6 +10,7 @@ pub(crate) struct RunningBatch {
     parts_left: u64,
     state: BatchState,
     has_written: bool,
+    is_whole: bool,
     meter: Option<ReplyMeter>,
     /// The last waiter before the batch, if it has one part. Only such a batch can complete later.
     last_waiter: Option<u64>,
@@ -81,9 +82,11 @@ impl ShardMachine {
                 }
             }
             SessionPart::Batch { tag, parts, options } => {
+                let is_due = options.follows.is_none_or(|it| self.sessions.has_completed(tag.session, it));
                 let admission = match options.run {
                     Some(order) => self.rounds.take_due(order).ok_or(BatchRejection::NotDue),
-                    None => self.sessions.admit(tag),
+                    None if is_due => self.sessions.admit(tag),
+                    None => Err(BatchRejection::NotDue),
                 };
                 match admission {
                     Ok(()) => observer.batch_begins(tag, options.user, self),
@@ -99,6 +102,7 @@ impl ShardMachine {
                     parts_left: parts,
                     state: if admission.is_ok() { BatchState::Running } else { BatchState::Rejected },
                     has_written: false,
+                    is_whole: options.is_whole,
                     meter: options.is_metered.then(|| ReplyMeter::new(tag.is_resp3)),
                     last_waiter,
                 });
@@ -166,8 +170,10 @@ impl ShardMachine {
             self.sessions.block(ended.tag, &self.keyspace);
             BatchEnd::Blocked
         } else {
-            // Reads alone can run again, so their replies cannot be lost.
-            if ended.has_written || ended.state == BatchState::Running {
+            if ended.is_whole && ended.state == BatchState::Running {
+                self.sessions.mark_whole(ended.tag);
+            } else if ended.has_written || ended.state == BatchState::Running {
+                // Reads alone can run again, so their replies cannot be lost.
                 self.sessions.mark(ended.tag);
             }
             if ended.state == BatchState::Cut { BatchEnd::Cut } else { BatchEnd::Complete }

@@ -14,5 +14,5 @@ pub(super) use apply::{RunningBatch, SessionClients};
 pub use meter::BATCH_REPLY_BYTES;
 pub(super) use meter::ReplyMeter;
 pub(super) use part::take_number;
-pub use part::{BatchOptions, BatchTag, LoggedReply, SessionKey, SessionPart};
+pub use part::{BatchOptions, BatchTag, LoggedReply, Predecessor, SessionKey, SessionPart};
 pub use table::{BatchRejection, SESSION_EXPIRY_MS, SESSION_LANES, Sessions};

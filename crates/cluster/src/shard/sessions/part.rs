@@ -11,6 +11,7 @@ const REPLY: u8 = 16;
 const BATCH_WITH_OPTIONS: u8 = 18;
 const END: u8 = 19;
 const RUN: u8 = 33;
+const CHAINED_BATCH: u8 = 34;
 
 const WITHHELD: u8 = 0;
 const SCRIPT: u8 = 1;
@@ -39,6 +40,15 @@ pub struct BatchTag {
     pub is_resp3: bool,
 }
 
+/// Names an earlier batch of the same session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Predecessor {
+    /// Its lane.
+    pub lane: u32,
+    /// Its number.
+    pub number: u64,
+}
+
 /// What a batch has beside its tag. Below level 4, this is always the default.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct BatchOptions {
@@ -48,6 +58,10 @@ pub struct BatchOptions {
     pub is_metered: bool,
     /// Set for a prepared part, which runs whole, and even in a closed session. From level 5 on.
     pub run: Option<RunOrder>,
+    /// Whether the log has all commands that the endpoint has sent. From level 5 on.
+    pub is_whole: bool,
+    /// The batch runs only if all commands of this one have run. From level 5 on.
+    pub follows: Option<Predecessor>,
 }
 
 /// A part of an entry that belongs to a session.
@@ -130,7 +144,7 @@ impl<'a> SessionPart<'a> {
             SessionPart::Batch {
                 tag,
                 parts,
-                options: BatchOptions { user, is_metered, run: Some(order) },
+                options: BatchOptions { user, is_metered, run: Some(order), .. },
             } => {
                 assert!(!is_metered, "a decided part would not run whole");
                 out.push(RUN);
@@ -138,6 +152,17 @@ impl<'a> SessionPart<'a> {
                 put_varint(out, parts);
                 put_varint(out, user.into());
                 order.put(out);
+            }
+            SessionPart::Batch { tag, parts, options } if options.is_whole || options.follows.is_some() => {
+                out.push(CHAINED_BATCH);
+                tag.put(out);
+                put_varint(out, parts);
+                put_varint(out, options.user.into());
+                out.extend([options.is_metered, options.is_whole, options.follows.is_some()].map(u8::from));
+                if let Some(Predecessor { lane, number }) = options.follows {
+                    put_varint(out, lane.into());
+                    put_varint(out, number);
+                }
             }
             SessionPart::Batch { tag, parts, options } => {
                 let has_options = options != BatchOptions::default();
@@ -190,15 +215,33 @@ impl<'a> SessionPart<'a> {
             BATCH_WITH_OPTIONS if level.supports(Feature::BoundedReplies) => SessionPart::Batch {
                 tag: BatchTag::take(rest)?,
                 parts: take_number(rest).filter(|parts| *parts > 0)?,
-                options: BatchOptions { user: take_number(rest)?, is_metered: take_flag(rest)?, run: None },
+                options: BatchOptions {
+                    user: take_number(rest)?,
+                    is_metered: take_flag(rest)?,
+                    ..BatchOptions::default()
+                },
+            },
+            CHAINED_BATCH if level.supports(Feature::ChainedBatches) => SessionPart::Batch {
+                tag: BatchTag::take(rest)?,
+                parts: take_number(rest).filter(|parts| *parts > 0)?,
+                options: BatchOptions {
+                    user: take_number(rest)?,
+                    is_metered: take_flag(rest)?,
+                    is_whole: take_flag(rest)?,
+                    follows: match take_flag(rest)? {
+                        true => Some(Predecessor { lane: take_number(rest)?, number: take_number(rest)? }),
+                        false => None,
+                    },
+                    run: None,
+                },
             },
             RUN if level.supports(Feature::PreparedRounds) => SessionPart::Batch {
                 tag: BatchTag::take(rest)?,
                 parts: take_number(rest).filter(|parts| *parts > 0)?,
                 options: BatchOptions {
                     user: take_number(rest)?,
-                    is_metered: false,
                     run: Some(RunOrder::take(rest)?),
+                    ..BatchOptions::default()
                 },
             },
             END if level.supports(Feature::BoundedReplies) => SessionPart::End,

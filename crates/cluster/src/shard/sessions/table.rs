@@ -1,7 +1,7 @@
 //! The sessions of one shard, their limits, and their encoding in snapshots. The limits affect `apply`, so
 //! changing one requires a new feature level.
 
-use super::part::{BatchTag, SessionKey, take_array, take_flag, take_number};
+use super::part::{BatchTag, Predecessor, SessionKey, take_array, take_flag, take_number};
 use crate::shard::checksum_of;
 use kvorum_keyspace::Keyspace;
 use kvorum_keyspace::argv::put_varint;
@@ -16,6 +16,9 @@ const UNUSED_SESSION_MS: u64 = 5_000;
 /// Maximum lanes of one session.
 pub const SESSION_LANES: u32 = 1 << 16;
 
+/// Set in a lane whose batch has run with all its commands, so that another may follow it. No batch number has this bit.
+const WHOLE: u64 = 1 << 63;
+
 const SHARD_SESSIONS: usize = 4096;
 const SHARD_LANES: usize = 1_000_000;
 
@@ -26,7 +29,7 @@ pub enum BatchRejection {
     SessionClosed,
     /// Its lane would exceed the limit of the session or the shard.
     TooManyLanes,
-    /// It is the `Run` of a part that is no longer prepared, or whose predecessor has not run.
+    /// Its predecessor has not run, or it is the `Run` of a part that is no longer prepared.
     NotDue,
 }
 
@@ -50,7 +53,7 @@ struct Session {
     /// Whether the shard owned any slot during the session.
     has_slots: bool,
     closed_ms: Option<u64>,
-    /// The number of the last batch that ran in each lane; 0 for none.
+    /// The number of the last batch that ran in each lane, perhaps with [`WHOLE`]; 0 for none.
     lanes: Vec<u64>,
 }
 
@@ -79,12 +82,25 @@ impl Sessions {
     /// is final once the session is closed.
     pub fn has_run(&self, key: SessionKey, lane: u32, number: u64) -> Option<bool> {
         let session = self.by_id.get(&key.id).filter(|_| self.matches(key))?;
-        Some(session.lanes.get(lane as usize) == Some(&number))
+        Some(session.lanes.get(lane as usize).is_some_and(|last| last | WHOLE == number | WHOLE))
     }
 
     /// Whether this batch is the last one that has run in its lane.
     pub fn is_marked(&self, tag: BatchTag) -> bool {
-        self.by_id.get(&tag.session).and_then(|it| it.lanes.get(tag.lane as usize)) == Some(&tag.number)
+        self.lane(tag.session, tag.lane).is_some_and(|last| last | WHOLE == tag.number | WHOLE)
+    }
+
+    /// Whether all commands of a batch have run, and its lane has not been used since.
+    pub(crate) fn has_completed(&self, session: u64, batch: Predecessor) -> bool {
+        #[cfg(feature = "bugs")]
+        if kvorum_bugs::has(kvorum_bugs::Bug::PredecessorIgnored) {
+            return true;
+        }
+        self.lane(session, batch.lane) == Some(batch.number | WHOLE)
+    }
+
+    fn lane(&self, session: u64, lane: u32) -> Option<u64> {
+        self.by_id.get(&session)?.lanes.get(lane as usize).copied()
     }
 
     /// Whether an endpoint may still ask about a batch that used keys of this shard. Every server holds a session
@@ -184,10 +200,14 @@ impl Sessions {
         }
     }
 
+    /// The same if it has run with all its commands.
+    pub(super) fn mark_whole(&mut self, tag: BatchTag) {
+        self.mark(BatchTag { number: tag.number | WHOLE, ..tag });
+    }
+
     /// The same for a prepared part. If its endpoint has given up on it, a later batch may have used the lane.
     pub(crate) fn mark_late(&mut self, tag: BatchTag) {
-        let last = self.by_id.get(&tag.session).and_then(|it| it.lanes.get(tag.lane as usize));
-        if last.is_some_and(|last| *last < tag.number) {
+        if self.lane(tag.session, tag.lane).is_some_and(|last| last & !WHOLE < tag.number) {
             self.mark(tag);
         }
     }

@@ -16,6 +16,7 @@ mod redundancy;
 mod rejoin;
 mod room;
 mod scale;
+mod scripts;
 mod servers;
 mod sessions;
 mod shards;

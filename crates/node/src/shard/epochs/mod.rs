@@ -41,7 +41,7 @@ pub(crate) struct LocalEpochs {
     /// Whether that has a lock, and whether it has anything.
     has_lock: AtomicBool,
     is_active: AtomicBool,
-    is_sending_slots: AtomicBool,
+    pub(crate) is_sending_slots: AtomicBool,
     proposed: Arc<LocksInFlight>,
     /// Whether a batch waits for the end of a lock, or a long script runs.
     is_contended: AtomicBool,

@@ -1,8 +1,9 @@
 //! Builds an entry from client batches, proposes it, and reports a failed proposal to the clients.
 
 use super::eviction::victims_for;
+use super::overlap::Overlap;
 use super::submission::Submission;
-use super::{ENTRY_BYTES, OVERHEAD_BYTES, Proposer, TICK_LIMIT, TICK_PER_WRITE};
+use super::{ENTRY_BYTES, OVERHEAD_BYTES, Proposer, TICK_DELAY_MS, TICK_LIMIT, TICK_PER_WRITE};
 use crate::shard::sessions::BatchLog;
 use crate::shard::state::{Pending, local};
 use futures::future::BoxFuture;
@@ -17,6 +18,14 @@ const PART_BYTES: usize = 2;
 /// A proposed entry. Resolves when the entry has been applied or has failed.
 pub(super) type InFlight = BoxFuture<'static, Completion>;
 
+/// An entry with client batches that is ready to be proposed.
+pub(super) struct ClientEntry {
+    pub(super) content: EntryContent,
+    pub(super) pending: Arc<Pending>,
+    /// Set if it comes from a trial: see [`unordered_clients`](super::overlap::unordered_clients).
+    pub(super) guarded_clients: Option<Vec<u64>>,
+}
+
 /// The outcome of an entry.
 pub(super) enum Completion {
     Client(Arc<Pending>, Result<(), ProposeError>),
@@ -30,7 +39,8 @@ impl Proposer {
         &self,
         submissions: Vec<Submission>,
         is_alone: bool,
-    ) -> Option<(EntryContent, Arc<Pending>)> {
+        overlap: &Overlap,
+    ) -> Option<ClientEntry> {
         let mut submissions = self.admit(submissions);
         submissions.retain(|submission| submission.cancellation.start());
         if submissions.is_empty() {
@@ -50,10 +60,7 @@ impl Proposer {
         let bytes: usize = items.map(|item| item.packed.len() + PART_BYTES).sum();
         let bytes = bytes + submissions.iter().map(Submission::session_bytes).sum::<usize>() - shared_bytes;
         let mut builder = EntryBuilder::with_capacity(header, OVERHEAD_BYTES + bytes + eviction.len_bytes());
-        if self.replica.is_due(header.clock_ms) {
-            let writes: usize = submissions.iter().map(|submission| submission.batch.writes()).sum();
-            builder.tick(TICK_LIMIT.max(TICK_PER_WRITE * writes as u64));
-        }
+        self.add_due_tick(&mut builder, header, &submissions, overlap.has_trial());
         for submission in &submissions {
             add_batch(&mut builder, submission, is_in_place);
         }
@@ -63,7 +70,7 @@ impl Proposer {
             submissions.into_iter().for_each(Submission::no_space);
             return None;
         }
-        let entry = if is_in_place {
+        let content = if is_in_place {
             submissions[0].batch.share_as_entry(&builder.finish(), |bytes, start| {
                 let entry = EntryContent::from(bytes).skip(start);
                 let content = entry.content();
@@ -72,11 +79,27 @@ impl Proposer {
         } else {
             EntryContent::from(builder.finish())
         };
-        Some((entry, Pending::new(submissions)))
+        Some(ClientEntry { content, pending: Pending::new(submissions), guarded_clients: None })
     }
 
-    pub(super) async fn propose_client_entry(&self, entry: EntryContent, pending: Arc<Pending>) -> InFlight {
-        let proposal = self.group.propose(entry, Some(local(&pending))).await;
+    /// Lets the entry of these batches remove expired keys, if there are any.
+    pub(super) fn add_due_tick(
+        &self,
+        entry: &mut EntryBuilder,
+        header: Header,
+        batches: &[Submission],
+        may_delay: bool,
+    ) {
+        let delay_ms = if may_delay { TICK_DELAY_MS } else { 0 };
+        if self.replica.is_due(header.clock_ms.saturating_sub(delay_ms)) {
+            let writes: usize = batches.iter().map(|submission| submission.batch.writes()).sum();
+            entry.tick(TICK_LIMIT.max(TICK_PER_WRITE * writes as u64));
+        }
+    }
+
+    pub(super) async fn propose_client_entry(&self, entry: ClientEntry) -> InFlight {
+        let ClientEntry { content, pending, .. } = entry;
+        let proposal = self.group.propose(content, Some(local(&pending))).await;
         Box::pin(async move { Completion::Client(pending, async { proposal?.await.map(|_| ()) }.await) })
     }
 

@@ -7,7 +7,7 @@
 //!
 //! It waits only when the wait is short compared with a write. So it needs entries that several batches share ([`FEW`])
 //! and that are slow ([`SLOW`]), because the machine is busy or the disk or the network is slow. It never waits longer
-//! than [`TIMEOUT`].
+//! than [`TIMEOUT`]. Clients in another zone cannot return that soon, so it pauses after a wait in vain, for longer each time.
 //!
 //! A few clients with pipelines would never share an entry by that rule, because each one returns while the entries of
 //! the others are in flight. So while entries are [`FAST`], the proposer *gathers* them: it keeps one entry in flight, and
@@ -35,6 +35,9 @@ const MISS_COST: i32 = 512;
 const HIT_CREDIT: i32 = 16;
 const MAX_CREDIT: i32 = 4 * MISS_COST;
 
+/// The most entries without a wait, after waits in vain.
+const MAX_PAUSE: u32 = 256;
+
 /// The newest entry, and the number of batches to wait for.
 #[derive(Debug, Default)]
 pub(crate) struct Linger {
@@ -50,6 +53,11 @@ pub(crate) struct Linger {
     is_gathering: bool,
     /// The proposer gathers only while this is not negative.
     credit: i32,
+    /// The number of batches that were waiting when the wait began.
+    present: usize,
+    /// The number of entries until it waits again, and the length of that pause.
+    pause_left: u32,
+    pause: u32,
 }
 
 impl Linger {
@@ -70,6 +78,10 @@ impl Linger {
     pub(crate) fn proposed(&mut self, batches: usize, is_pipelined: bool, now: Duration) {
         let earned = if self.is_gathering && self.is_on() { HIT_CREDIT } else { 1 };
         self.credit = MAX_CREDIT.min(self.credit + earned);
+        self.pause_left = self.pause_left.saturating_sub(1);
+        if self.is_on() {
+            self.pause = 0;
+        }
         self.is_gathering = is_pipelined && self.is_fast && self.credit >= 0;
         (self.newest, self.proposed, self.expected) = (batches, now, 0);
     }
@@ -89,11 +101,22 @@ impl Linger {
         let took = now.saturating_sub(self.proposed);
         let all = self.newest + waiting;
         self.is_gathering &= took < FAST && all > 1;
-        if self.is_gathering || self.newest >= FEW && took >= SLOW {
+        if self.is_gathering || self.newest >= FEW && took >= SLOW && self.pause_left == 0 {
+            self.present = waiting;
             // Do not wait for all: a few clients are always late.
             self.expected = all - all / 8;
         }
         self.is_on()
+    }
+
+    /// The wait has lasted [`TIMEOUT`], and `waiting` batches are there.
+    pub(crate) fn expire(&mut self, waiting: usize) {
+        let has_delayed_in_vain = self.present > 0 && waiting < self.present + self.newest / 2;
+        if self.is_on() && has_delayed_in_vain {
+            self.pause = MAX_PAUSE.min(2 * self.pause + 2);
+            self.pause_left = self.pause;
+        }
+        self.give_up();
     }
 
     /// Ends the wait: clients that have not sent a request by now are not expected any more.
@@ -131,6 +154,20 @@ mod tests {
         linger.settled(0, ms(105));
         linger.give_up();
         assert!(linger.is_over(1, 0, || false) && !linger.is_on());
+    }
+
+    #[test]
+    fn batches_rarely_wait_for_clients_that_are_too_far_away() {
+        let mut linger = Linger::default();
+        let mut waits = 0;
+        for _ in 0..1000 {
+            linger.proposed(8, false, ms(0));
+            if linger.settled(8, ms(3)) {
+                waits += 1;
+                linger.expire(8);
+            }
+        }
+        assert!((5..=12).contains(&waits), "{waits}");
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl Sequence {
         if submission.batch.run().is_some() {
             return Some(Sequence::Runs);
         }
-        // The link of a session has one batch of a client at a time.
+        // The log keeps the batches of a session in order.
         let author = submission.out.author();
         (author != 0 && submission.batch.tag().is_none()).then_some(Sequence::Connection(author))
     }

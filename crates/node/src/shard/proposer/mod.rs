@@ -4,8 +4,8 @@
 //!
 //! Batches are proposed in submission order, except that a batch with a large write can be overtaken during
 //! its [`upload`]. Reads between writes run in their position when the entry is applied. Read-only batches
-//! join the next entry, or are served directly if no entry is in flight. Batches with scripts wait until the
-//! whole log is applied, and are then executed speculatively ([`trial`]).
+//! join the next entry, or are served directly if no entry is in flight. Batches with scripts are
+//! executed speculatively ([`trial`]), on top of the entries in flight if [`overlap`] allows that.
 
 mod admission;
 pub(crate) mod concurrency;
@@ -14,6 +14,7 @@ mod eviction;
 mod linger;
 mod lock_queue;
 mod maintenance;
+mod overlap;
 mod revocations;
 mod scheduler;
 pub(crate) mod steps;
@@ -60,6 +61,10 @@ const TICK_LIMIT: u64 = 1_000;
 /// Expired keys that an entry may remove per write, if that exceeds [`TICK_LIMIT`]. This lets expiration keep
 /// up with any write rate.
 const TICK_PER_WRITE: u64 = 2;
+
+/// Scripts cannot run on top of an entry with a tick. So while they may have to, an entry has one only if a key has been
+/// expired for this long.
+const TICK_DELAY_MS: u64 = 100;
 
 /// The components and settings of one replica's proposer.
 pub(crate) struct Proposer {

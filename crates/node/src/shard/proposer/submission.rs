@@ -76,7 +76,7 @@ pub enum SubmitError {
     /// Indefinite: after the proposal, the leadership was lost or the time-out passed. The commands may have run.
     Unknown,
     /// Definite: no command ran. The batch waited behind others until the write time-out and was not proposed, or it had nothing
-    /// to change and no majority confirmed the leader.
+    /// to change and no majority confirmed the leader, or its predecessor has not run.
     TimedOut,
     /// Definite: no command ran, because one is larger than the limit.
     TooLarge,
@@ -135,6 +135,8 @@ impl Submission {
         match self.admission {
             Some(Err(rejection)) => return self.reject(rejection),
             None if self.batch.is_fenced() => return self.reject(BatchRejection::SessionClosed),
+            // The endpoint must know that a batch with a predecessor is in the log.
+            None if self.batch.predecessor().is_some() => return self.reject(BatchRejection::NotDue),
             _ => {}
         }
         self.out.send_messages(&mut |_| ());

@@ -1,8 +1,9 @@
 //! The proposer's task. It owns the queues and timers, and performs the actions of the [`Scheduler`].
 
-use super::entry::{self, Completion, InFlight};
+use super::entry::{self, ClientEntry, Completion, InFlight};
 use super::eviction::{DISPLACEMENT_POLL, Displacement, STEP_VICTIMS};
 use super::lock_queue::LockQueue;
+use super::overlap::Overlap;
 use super::revocations::Revocations;
 use super::scheduler::{Action, EntryPlan, Event, Scheduler, ShardView, TICK_INTERVAL, TimerChanges};
 use super::steps::{Controls, MigrationInput, Steps};
@@ -43,6 +44,7 @@ pub(super) struct ProposerTask {
     waiting: Vec<Submission>,
     lock_queue: LockQueue,
     in_flight: FutureSet<InFlight>,
+    overlap: Overlap,
     controls: Controls,
     submissions: mpsc::Receiver<Submission>,
     proposer: Arc<Proposer>,
@@ -66,6 +68,7 @@ impl ProposerTask {
             waiting: Vec::new(),
             lock_queue: LockQueue::default(),
             in_flight: FutureSet::default(),
+            overlap: Overlap::default(),
             controls,
             submissions,
             proposer,
@@ -76,7 +79,12 @@ impl ProposerTask {
     pub(super) async fn run(mut self) {
         let mut action = Action::Wait;
         while let Some(event) = self.perform(action).await {
-            let shard = LiveShard { proposer: &self.proposer, waiting: &self.waiting };
+            let shard = LiveShard {
+                proposer: &self.proposer,
+                waiting: &self.waiting,
+                overlap: &self.overlap,
+                uploads: &self.uploads,
+            };
             action = self.scheduler.on_event(event, &shard);
             debug_assert_eq!(self.scheduler.entries_in_flight(), self.in_flight.len());
         }
@@ -84,7 +92,7 @@ impl ProposerTask {
         self.uploads.reject_queued();
         while let Some(completion) = self.in_flight.next().await {
             if let Completion::Client(pending, outcome) = completion {
-                for submission in entry::settle(&pending, outcome) {
+                for submission in self.overlap.complete(&pending, outcome) {
                     submission.not_leader();
                 }
             }
@@ -171,7 +179,7 @@ impl ProposerTask {
     fn complete(&mut self, completion: Completion) -> Event {
         match completion {
             Completion::Client(pending, outcome) => {
-                self.waiting.splice(..0, entry::settle(&pending, outcome));
+                self.waiting.splice(..0, self.overlap.complete(&pending, outcome));
                 Event::ClientEntryCompleted
             }
             Completion::Maintenance { is_applied } => Event::MaintenanceEntryCompleted { is_applied },
@@ -231,26 +239,33 @@ impl ProposerTask {
         let rest = self.waiting.split_off(batches);
         let submissions = std::mem::replace(&mut self.waiting, rest);
         self.proposer.record_clients(batches);
-        let Some((entry, pending)) = self.proposer.client_entry(submissions, self.in_flight.is_empty())
+        let Some(entry) = self.proposer.client_entry(submissions, self.in_flight.is_empty(), &self.overlap)
         else {
             return Event::BatchesRejected;
         };
-        let proposal = self.proposer.propose_client_entry(entry, pending).await;
-        self.in_flight.push(proposal);
+        self.propose_client_entry(entry).await;
         Event::CommandsProposed
+    }
+
+    async fn propose_client_entry(&mut self, entry: ClientEntry) {
+        self.overlap.add(&entry);
+        let proposal = self.proposer.propose_client_entry(entry).await;
+        self.in_flight.push(proposal);
     }
 
     async fn propose_scripts(&mut self, batches: usize) -> Event {
         let unproposed = (&mut self.waiting, self.lock_queue.held());
-        let proposed = self.proposer.try_scripts(unproposed, batches, &mut self.uploads).await;
-        self.lock_queue.sort(&self.proposer, &mut self.waiting);
-        let Some((batches, proposal)) = proposed else {
+        let proposed =
+            self.proposer.try_scripts(unproposed, batches, &mut self.uploads, &mut self.overlap).await;
+        let Some((batches, entry)) = proposed else {
+            self.lock_queue.sort(&self.proposer, &mut self.waiting);
             self.start_upload();
             tokio::task::yield_now().await;
             return Event::ScriptsAnswered;
         };
         self.proposer.record_clients(batches);
-        self.in_flight.push(proposal);
+        self.propose_client_entry(entry).await;
+        self.lock_queue.sort(&self.proposer, &mut self.waiting);
         Event::ScriptsProposed { batches }
     }
 
@@ -292,6 +307,8 @@ impl ProposerTask {
 struct LiveShard<'a> {
     proposer: &'a Proposer,
     waiting: &'a [Submission],
+    overlap: &'a Overlap,
+    uploads: &'a Uploads,
 }
 
 impl ShardView for LiveShard<'_> {
@@ -329,6 +346,18 @@ impl ShardView for LiveShard<'_> {
 
     fn is_log_drained(&self) -> bool {
         self.proposer.is_drained()
+    }
+
+    fn may_overlap(&self, plan: EntryPlan) -> bool {
+        match plan {
+            EntryPlan::Commands(_) if !self.overlap.has_trial() => true,
+            EntryPlan::Commands(batches) => {
+                self.proposer.is_uncoordinated() && self.overlap.admits_commands(&self.waiting[..batches])
+            }
+            EntryPlan::Scripts(_) => {
+                self.overlap.admits_trial() && !self.uploads.is_running() && self.proposer.can_predict()
+            }
+        }
     }
 
     fn is_quiet_for(&self, period: Duration) -> bool {

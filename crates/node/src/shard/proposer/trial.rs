@@ -1,20 +1,22 @@
 //! Executes batches with scripts speculatively (a *trial*), and proposes their writes behind a guard.
 //!
-//! A trial starts when the whole log is applied, and no other batch is proposed while its entry is in flight.
-//! The guard therefore almost always holds, and the batches of a skipped entry can be retried in order.
+//! A trial starts when the whole log is applied, or applies the entries in flight itself. The guard therefore almost
+//! always holds.
 
-use super::entry::{InFlight, entry_length};
+use super::entry::{ClientEntry, entry_length};
 use super::eviction::victims_for;
+use super::overlap::{Overlap, unordered_clients};
 use super::scheduler::EntryPlan;
 use super::submission::{Submission, Upload};
 use super::upload::{UploadError, Uploader, Uploads};
-use super::{OVERHEAD_BYTES, Proposer, TICK_LIMIT, TICK_PER_WRITE};
+use super::{OVERHEAD_BYTES, Proposer};
 use crate::shard::state::{Pending, Tried};
-use kvorum_cluster::{EntryBuilder, Header};
+use kvorum_cluster::{EntryBuilder, Feature, FeatureLevel, Header};
 use kvorum_keyspace::Halt;
 use kvorum_raft::EntryContent;
 use kvorum_raft::wal::Purpose;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A script that has run for longer is not passed on to the next leader, because it may be a runaway.
@@ -44,33 +46,55 @@ impl Proposer {
         self.replica.with(|machine| machine.applied() >= Some(last))
     }
 
-    /// Tries the first `length` batches. Removes those that it answers or proposes from `waiting`, and
-    /// returns the number proposed. `held` are the batches that wait for a lock.
+    /// Whether no lock or prepared part depends on the order of proposals. A skipped entry would change that order.
+    pub(super) fn is_uncoordinated(&self) -> bool {
+        self.replica.epochs.locked_slots().is_none() && !self.replica.rounds.marks.are_active()
+    }
+
+    /// Whether a trial can begin with the entries in flight.
+    pub(super) fn can_predict(&self) -> bool {
+        let level = self.replica.level();
+        level.supports(Feature::OverlappingTrials)
+            && level == self.replica.proposed_level()
+            && self.is_uncoordinated()
+            && !self.replica.epochs.is_sending_slots.load(Ordering::Relaxed)
+    }
+
+    /// Tries the first `length` batches. Removes those that it answers or puts into an entry from `waiting`, and
+    /// returns that entry with their number. `held` are the batches that wait for a lock.
     pub(super) async fn try_scripts(
         &self,
         (waiting, held): (&mut Vec<Submission>, &mut [Submission]),
         length: usize,
         uploads: &mut Uploads,
-    ) -> Option<(usize, InFlight)> {
+        overlap: &mut Overlap,
+    ) -> Option<(usize, ClientEntry)> {
         let term = self.group.borrow_status().term;
         let mut taken = self.admit(waiting.drain(..length).collect());
         if taken.is_empty() {
             return None;
         }
         // Scripts that change nothing get no entry, and the counters would be lost.
-        let eviction = self.eviction(victims_for(&taken), true, false);
+        let eviction = self.eviction(victims_for(&taken), overlap.is_empty(), false);
         let header = self.header_for(&mut taken);
         let is_leased = self.holds_lease();
         // A long trial and the chunks of a large one count against no client's time-out.
         let mut stall = None;
         let tried = catch_unwind(AssertUnwindSafe(|| {
+            if !overlap.is_empty() {
+                let last_index = self.group.borrow_status().last;
+                let tried = self.replica.try_behind(overlap.entries(), last_index, header, &mut taken);
+                // Long scripts and those whose effects need chunks run alone.
+                return tried
+                    .filter(|tried| tried.batches > 0 && tried.parts.parts().len() <= self.chunk_bytes);
+            }
             let tried = self.replica.try_briefly(header, &mut taken);
             if tried.batches > 0 || matches!(tried.halt, Some(Halt::SlotLocked | Halt::CrossSlot)) {
-                return tried;
+                return Some(tried);
             }
             // A long script would delay the end of the lock, and with it all cross-slot requests.
             if !self.replica.epochs.may_stall() {
-                return Tried { halt: Some(Halt::SlotLocked), ..tried };
+                return Some(Tried { halt: Some(Halt::SlotLocked), ..tried });
             }
             stall = Some(self.replica.scripts.stall(&taken[0]));
             let status = self.group.status();
@@ -80,11 +104,22 @@ impl Proposer {
                     status.ready && status.term == term
                 }
             };
-            self.replica.try_aside(header, &mut taken[0], leads)
+            Some(self.replica.try_aside(header, &mut taken[0], leads))
         }));
-        let Ok(Tried { mut parts, batches, halt, halted_command, next_index, is_idle }) = tried else {
+        let Ok(tried) = tried else {
             self.replica.condemn("a command panicked during speculative script execution".to_owned());
             taken.into_iter().for_each(Submission::unknown);
+            return None;
+        };
+        let Some(Tried { mut parts, batches, halt, halted_command, next_index, predicted_state, is_idle }) =
+            tried
+        else {
+            for submission in &mut taken {
+                submission.forget_trial();
+                submission.admission = None;
+            }
+            waiting.splice(..0, taken);
+            overlap.drain();
             return None;
         };
         if halt == Some(Halt::Deposed) {
@@ -111,20 +146,21 @@ impl Proposer {
             return None;
         }
         let is_large = parts.parts().len() > self.chunk_bytes;
-        if self.replica.is_due(header.clock_ms) {
-            let writes: usize = taken.iter().map(|submission| submission.batch.writes()).sum();
-            parts.tick(TICK_LIMIT.max(TICK_PER_WRITE * writes as u64));
-        }
+        self.add_due_tick(&mut parts, header, &taken, !overlap.is_empty());
         eviction.add_to(&mut parts);
         self.replica.after_trial().await;
         if is_large {
             stall.get_or_insert_with(|| self.replica.scripts.stall(&taken[0]));
             uploads.displace(waiting.iter_mut().chain(held));
         }
-        let entry = self.guarded(header, next_index, parts.parts(), is_large).await;
+        let entry = self.guarded(header, next_index, predicted_state, parts.parts(), is_large).await;
         drop(stall);
         match entry {
-            Ok(entry) => Some((taken.len(), self.propose_client_entry(entry, Pending::new(taken)).await)),
+            Ok(content) => {
+                let batches = taken.len();
+                let guarded_clients = Some(unordered_clients(&taken).collect());
+                Some((batches, ClientEntry { content, pending: Pending::new(taken), guarded_clients }))
+            }
             Err(error) => {
                 taken.into_iter().for_each(match error {
                     UploadError::NoSpace => Submission::no_space,
@@ -142,6 +178,7 @@ impl Proposer {
         &self,
         header: Header,
         next_index: u64,
+        predicted_state: Option<u64>,
         parts: &[u8],
         is_large: bool,
     ) -> Result<EntryContent, UploadError> {
@@ -159,7 +196,11 @@ impl Proposer {
             entry.guard(next_index + parts.len().div_ceil(self.chunk_bytes) as u64, parts.len() as u64);
         } else {
             self.wal.admit(Purpose::Upkeep, parts.len() as u64).map_err(|_| UploadError::NoSpace)?;
-            entry.guard(next_index, 0).extend(parts);
+            entry.guard(next_index, 0);
+            if let Some(fingerprint) = predicted_state {
+                entry.expect(fingerprint);
+            }
+            entry.extend(parts);
         }
         Ok(EntryContent::from(entry.finish()))
     }

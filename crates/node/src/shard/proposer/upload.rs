@@ -47,6 +47,11 @@ impl Uploads {
         self.has_priority
     }
 
+    /// Whether chunks may be on their way into the log.
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
     /// Takes the submissions with large writes out of `waiting`, and starts the next upload if possible.
     /// `held` are those that wait for a lock.
     pub(super) fn start_next(

@@ -7,7 +7,7 @@
 pub(crate) mod marks;
 mod payload;
 mod prepare;
-mod reads;
+pub(super) mod reads;
 mod run;
 
 pub use payload::PartClient;

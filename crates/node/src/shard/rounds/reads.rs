@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// Longer than most entries keep the state locked.
-const BUSY_WAIT: Duration = Duration::from_millis(2);
+pub(in crate::shard) const BUSY_WAIT: Duration = Duration::from_millis(2);
 
 /// Lets a batch read on the leader.
 pub(crate) enum ReadPass {

@@ -47,6 +47,11 @@ impl<'a> BatchLog<'a> {
         n < self.len
     }
 
+    /// Whether the logged part has all commands that the endpoint has sent, so that none of them ever runs again.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.batch.turn().is_some_and(|turn| turn.own.commands == self.len)
+    }
+
     /// The parts that precede the commands in an entry of this level. `out` is the sink of the batch.
     pub(crate) fn header(&self, out: &dyn ReplySink) -> impl Iterator<Item = SessionPart<'static>> + use<> {
         let mut parts = self.len as u64;
@@ -60,9 +65,12 @@ impl<'a> BatchLog<'a> {
             }
         }
         let run = self.batch.run();
-        // A trial measures the replies itself, because later scripts depend on where the batch ends.
+        // A trial measures the replies itself, because later scripts depend on where the batch ends. For the same
+        // reason, it checks the predecessor itself.
         let is_metered = self.len > 1 && !self.batch.is_tried() && run.is_none();
-        let options = BatchOptions { user: self.batch.user(), is_metered, run };
+        let follows = self.batch.predecessor().filter(|_| !self.batch.is_tried());
+        let options =
+            BatchOptions { user: self.batch.user(), is_metered, run, is_whole: self.is_whole(), follows };
         let header = SessionPart::Batch { tag: self.tag, parts: parts + u64::from(is_withheld), options };
         [header].into_iter().chain(is_withheld.then_some(SessionPart::Reply(LoggedReply::Withheld)))
     }

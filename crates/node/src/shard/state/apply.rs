@@ -31,12 +31,18 @@ const ENTRY_OVERHEAD_BYTES: u64 = 512;
 /// apply with their replies, or by the proposer with an error.
 pub(crate) struct Pending {
     submissions: Mutex<Option<Vec<Submission>>>,
+    /// These two are set under the lock of the state.
+    is_applied: AtomicBool,
     is_skipped: AtomicBool,
 }
 
 impl Pending {
     pub(crate) fn new(submissions: Vec<Submission>) -> Arc<Pending> {
-        Arc::new(Pending { submissions: Mutex::new(Some(submissions)), is_skipped: AtomicBool::new(false) })
+        Arc::new(Pending {
+            submissions: Mutex::new(Some(submissions)),
+            is_applied: AtomicBool::new(false),
+            is_skipped: AtomicBool::new(false),
+        })
     }
 
     /// Takes the batches. The caller has to answer them.
@@ -49,9 +55,14 @@ impl Pending {
         self.is_skipped.load(Ordering::Acquire)
     }
 
-    fn skip(&self, submissions: Option<Vec<Submission>>) {
-        self.is_skipped.store(true, Ordering::Release);
-        *self.submissions.lock() = submissions;
+    /// Whether the entry is in the state, skipped or not.
+    pub(super) fn is_applied(&self) -> bool {
+        self.is_applied.load(Ordering::Acquire)
+    }
+
+    fn record(&self, verdict: Verdict) {
+        self.is_skipped.store(verdict == Verdict::Skipped, Ordering::Release);
+        self.is_applied.store(true, Ordering::Release);
     }
 }
 
@@ -169,6 +180,9 @@ impl ShardState {
             }
         }
         .map_err(|error| self.refuse(error))?;
+        if let Some(pending) = &pending {
+            pending.record(verdict);
+        }
         if let Some(observer) = &self.observer {
             observer.applied(self.id, (entry.index, entry.term), Some(data), &machine);
         }
@@ -190,7 +204,7 @@ impl ShardState {
             notify(&**change_listener, &effects, place, senders.unwrap_or_default());
         }
         match (verdict, pending) {
-            (Verdict::Skipped, Some(pending)) => pending.skip(submissions),
+            (Verdict::Skipped, Some(pending)) => *pending.submissions.lock() = submissions,
             (Verdict::Different, _) => {
                 error!(
                     shard = self.id.0.0,

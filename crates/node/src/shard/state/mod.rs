@@ -10,7 +10,7 @@ mod trial;
 
 pub(crate) use apply::{Frozen, Pending, local};
 pub(crate) use read::{Awaited, INCOMPLETE, NO_ROOM, Waiting};
-pub(crate) use trial::{Draft, Tried, longest_string_bytes};
+pub(crate) use trial::{Draft, ProposedEntry, Tried, longest_string_bytes};
 
 use crate::data_dir::applying::Applying;
 use crate::local::LocalServer;

@@ -1,12 +1,13 @@
 //! Runs the scripts of waiting batches on the leader's state, and takes their changes back. The replies wait in drafts until the entry is applied.
 
-use super::ShardState;
 use super::read::{FETCHED, may_drop_reads, read_between, refuse};
+use super::{Pending, ShardState};
 use crate::memory::copies::CopyKind;
 use crate::shard::proposer::submission::Submission;
 use crate::shard::scripts::{Place, ReadSite, Terms};
 use crate::shard::sessions::{BatchLog, Packable};
 use crate::shard::stopwatch::Stopwatch;
+use bytes::Bytes;
 use kvorum_cluster::{
     BATCH_REPLY_BYTES, EntryBuilder, Header, LoggedReply, Refusal, SessionPart, ShardMachine, Trial,
 };
@@ -16,6 +17,7 @@ use kvorum_keyspace::{Error, Flags, Halt, Keyspace, argv};
 use kvorum_raft::block_in_place;
 use kvorum_replica::{Batch, BatchItem, ReplySink};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// After this time or this many bytes, a trial takes no further batch.
@@ -33,6 +35,12 @@ pub(crate) struct Draft {
     pub(super) changes: Option<(u64, u64)>,
 }
 
+/// A client entry that was proposed.
+pub(crate) struct ProposedEntry {
+    pub(crate) content: Bytes,
+    pub(crate) pending: Arc<Pending>,
+}
+
 /// The result of a trial.
 pub(crate) struct Tried {
     pub(crate) parts: EntryBuilder,
@@ -44,6 +52,8 @@ pub(crate) struct Tried {
     pub(crate) halted_command: usize,
     /// The index behind the state that the trial saw.
     pub(crate) next_index: u64,
+    /// The fingerprint of that state, if it includes entries in flight.
+    pub(crate) predicted_state: Option<u64>,
     /// Whether the replies are right without an entry: nothing has changed, and no key has expired only by the trial's clock.
     pub(crate) is_idle: bool,
 }
@@ -75,6 +85,37 @@ impl ShardState {
         let place = Place::Locked(self.scripts.now() + LOCK_TIME);
         let next_deadline = machine.next_deadline();
         self.try_on(&mut machine, next_deadline, (header, place), submissions)
+    }
+
+    /// The same on top of the entries in flight. `last_index` is the end of the log so far. `None` if the scripts have
+    /// to wait for these entries.
+    pub(crate) fn try_behind<'a>(
+        &self,
+        in_flight: impl Iterator<Item = &'a ProposedEntry>,
+        last_index: u64,
+        header: Header,
+        submissions: &mut [Submission],
+    ) -> Option<Tried> {
+        let mut machine = self.machine.write();
+        let mut unapplied: Vec<&[u8]> = Vec::new();
+        for ProposedEntry { content, pending } in in_flight {
+            if pending.is_skipped() {
+                return None;
+            }
+            if !pending.is_applied() {
+                unapplied.push(content);
+            }
+        }
+        let next_index = machine.applied()? + 1 + unapplied.len() as u64;
+        // The log may have other entries, such as a change of members.
+        if last_index >= next_index {
+            return None;
+        }
+        let terms = trial_terms(&machine, Place::Locked(self.scripts.now() + LOCK_TIME));
+        let _scratch = self.scratch_scope(Demand::Optional);
+        let trial = machine.trial_behind(unapplied, header, |work| block_in_place(work))?;
+        // Its scripts have seen writes that may never commit.
+        Some(Tried { is_idle: false, ..self.run_trial(trial, next_index, &terms, submissions) })
     }
 
     /// Tries one batch on a copy of the state, while `leads` returns true. Reads go on meanwhile. If the copy
@@ -117,15 +158,25 @@ impl ShardState {
     ) -> Tried {
         let next_index = machine.applied().map_or(0, |applied| applied + 1);
         let is_in_doubt = next_deadline.is_some_and(|deadline| deadline <= header.clock_ms);
-        let terms =
-            Terms { limit: machine.keyspace().limits().supervised_time, site: ReadSite::Proposer, place };
+        let terms = trial_terms(machine, place);
         let _scratch = self.scratch_scope(Demand::Optional);
-        let mut trial = machine.trial(header, |work| block_in_place(work));
+        let trial = machine.trial(header, |work| block_in_place(work));
+        let tried = self.run_trial(trial, next_index, &terms, submissions);
+        Tried { is_idle: tried.is_idle && !is_in_doubt, ..tried }
+    }
+
+    fn run_trial(
+        &self,
+        mut trial: Trial<'_>,
+        next_index: u64,
+        terms: &Terms,
+        submissions: &mut [Submission],
+    ) -> Tried {
         let (began, mut batches, mut halt) = (self.scripts.now(), 0, None);
         for submission in submissions {
             let before = trial.len_bytes();
             if submission.cancellation.start() {
-                halt = self.try_batch(&mut trial, submission, &terms).err();
+                halt = self.try_batch(&mut trial, submission, terms).err();
             }
             if halt.is_some() {
                 trial.cut(before);
@@ -137,15 +188,15 @@ impl ShardState {
                 break;
             }
         }
-        let is_idle = trial.is_idle() && !is_in_doubt;
         let (halt, halted_command) = halt.unzip();
         Tried {
+            is_idle: trial.is_idle(),
+            predicted_state: trial.predicted_state(),
             parts: trial.finish(),
             batches,
             halt,
             halted_command: halted_command.unwrap_or(0),
             next_index,
-            is_idle,
         }
     }
 
@@ -160,7 +211,10 @@ impl ShardState {
         let is_run = batch.run().is_some();
         let admitted = match batch.run() {
             Some(order) => Some(trial.admit_run(order)),
-            None => batch.tag().map(|tag| trial.admit(tag)),
+            None => batch.tag().map(|tag| match batch.predecessor() {
+                Some(predecessor) => trial.admit_behind(tag, predecessor),
+                None => trial.admit(tag),
+            }),
         };
         *admission = admitted.filter(Result::is_err);
         if admission.is_some() {
@@ -180,6 +234,7 @@ impl ShardState {
         let last_logged = (0..batch.len()).rfind(|n| batch.logs(*n)).unwrap_or(0);
         let mut reply_bytes: usize = 0;
         let mut end = batch.len();
+        let mut is_whole = log.as_ref().is_some_and(BatchLog::is_whole);
         for (n, item) in batch.iter().enumerate() {
             let log = log.as_mut().filter(|log| log.covers(n));
             if reply_bytes >= BATCH_REPLY_BYTES {
@@ -187,6 +242,7 @@ impl ShardState {
                     trial.session(SessionPart::End);
                 }
                 end = n;
+                is_whole = false;
                 break;
             }
             if n.is_multiple_of(FETCHED) && n + 1 < batch.len() {
@@ -221,8 +277,12 @@ impl ShardState {
             drafts.push_back(script.draft);
             if script.ends_batch {
                 end = n + 1;
+                is_whole = false;
                 break;
             }
+        }
+        if let Some(tag) = batch.tag().filter(|_| is_whole) {
+            trial.record_whole(tag);
         }
         batch.shorten(end);
         Ok(())
@@ -320,6 +380,10 @@ impl ShardState {
             pause.await;
         }
     }
+}
+
+fn trial_terms(machine: &ShardMachine, place: Place) -> Terms {
+    Terms { limit: machine.keyspace().limits().supervised_time, site: ReadSite::Proposer, place }
 }
 
 /// Prefetches `KEYS[1]` of the scripts from command `from` on.

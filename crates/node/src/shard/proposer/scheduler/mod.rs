@@ -6,7 +6,7 @@
 //! ```
 //!
 //! It asserts these invariants:
-//! - Scripts run only while no entry is in flight, and no batch is proposed behind their entry.
+//! - Scripts run only while all entries in flight are those of clients.
 //! - No migration step is proposed while scripts wait for the log to drain.
 //! - Only migration steps are proposed during a pause.
 //! - At most [`BULK_ENTRIES_IN_FLIGHT`] entries are in flight, and at most one of them is for maintenance.
@@ -62,8 +62,8 @@ enum ScriptPhase {
     Idle,
     /// Scripts wait until the whole log is applied. Uploads and migration steps are suspended.
     Draining,
-    /// Their entry is in flight. If the replicas skip it, they run again before any later batch.
-    InFlight,
+    /// Other batches wait for their entry. If the replicas skip it, they run again before those.
+    Holding,
 }
 
 /// The contents of the next client entry, as a number of batches from the front of the queue.
@@ -164,6 +164,8 @@ pub(super) trait ShardView {
     fn has_lost_majority(&self) -> bool;
     /// Whether the whole log is applied, including entries that the scheduler does not count.
     fn is_log_drained(&self) -> bool;
+    /// Whether this entry may be proposed while the client entries are in flight.
+    fn may_overlap(&self, plan: EntryPlan) -> bool;
     /// Whether no key expires within `period`.
     fn is_quiet_for(&self, period: Duration) -> bool;
     /// Whether the last tick left expired keys behind.
@@ -210,7 +212,10 @@ impl Scheduler {
             Event::CommandsProposed
             | Event::BatchesRejected
             | Event::ScriptsProposed { .. }
-            | Event::ScriptsAnswered => self.schedule(shard),
+            | Event::ScriptsAnswered => {
+                self.scripts = ScriptPhase::Idle;
+                self.schedule(shard)
+            }
             // Reads that could not be served directly go through the log.
             Event::ReadsServed if shard.waiting_batches() > 0 => self.schedule_entry(shard),
             Event::ReadsServed | Event::EvictionProposed => Action::Wait,
@@ -243,18 +248,14 @@ impl Scheduler {
         match event {
             Event::CommandsProposed => self.add_client_entry(),
             Event::ScriptsProposed { batches } => {
-                assert!(self.is_idle(), "scripts ran while an entry was in flight");
+                assert!(self.has_only_client_entries(), "scripts ran behind an unpredictable entry");
                 self.linger.proposed(batches, false, shard.now());
                 self.add_client_entry();
-                self.scripts = ScriptPhase::InFlight;
             }
             Event::ClientEntryCompleted => {
                 assert!(self.client_entries > 0, "no client entry is in flight");
                 self.client_entries -= 1;
                 self.linger.completed(shard.now());
-                if self.scripts == ScriptPhase::InFlight {
-                    self.scripts = ScriptPhase::Idle;
-                }
             }
             Event::MaintenanceProposed | Event::EvictionProposed => self.add_maintenance_entry(),
             Event::PeriodicTickFinished { is_proposed, has_eviction_backlog } => {
@@ -278,7 +279,8 @@ impl Scheduler {
             Event::Paused => self.is_paused = true,
             Event::Resumed => self.is_paused = false,
             Event::RedoLimitChanged(offset) => self.redo_limit = offset,
-            Event::LingerExpired | Event::ScriptsAnswered => self.linger.give_up(),
+            Event::LingerExpired => self.linger.expire(shard.waiting_batches()),
+            Event::ScriptsAnswered => self.linger.give_up(),
             Event::Woken
             | Event::TickRequested
             | Event::TickTimerFired
@@ -291,7 +293,7 @@ impl Scheduler {
     }
 
     fn add_client_entry(&mut self) {
-        assert_eq!(self.scripts, ScriptPhase::Idle, "a batch was proposed behind a script");
+        assert_eq!(self.scripts, ScriptPhase::Idle, "a batch was proposed that has to wait");
         assert!(!self.is_paused, "a batch was proposed during a pause");
         assert!(self.entries_in_flight() < BULK_ENTRIES_IN_FLIGHT, "too many entries are in flight");
         self.client_entries += 1;
@@ -316,13 +318,10 @@ impl Scheduler {
 
     fn after_refresh(&mut self, shard: &impl ShardView) -> Action {
         let in_flight = self.entries_in_flight();
-        let waits_for_log = self.scripts != ScriptPhase::Idle
-            || in_flight >= ENTRIES_IN_FLIGHT
+        let waits_for_log = in_flight >= ENTRIES_IN_FLIGHT
             || in_flight > 0 && !self.linger.is_over(shard.waiting_batches(), in_flight, || shard.is_bulk());
-        if self.is_draining() {
-            // Decided again below, because the scripts may have timed out.
-            self.scripts = ScriptPhase::Idle;
-        }
+        // Decided again below, because the batches may have timed out.
+        self.scripts = ScriptPhase::Idle;
         if waits_for_log && shard.has_lost_majority() {
             // The entries in flight may still commit, but the batches behind them were never proposed.
             return Action::RejectWaiting;
@@ -336,8 +335,7 @@ impl Scheduler {
         if self.is_paused {
             return if in_flight == 0 { Action::ConfirmPause } else { Action::Wait };
         }
-        if shard.waiting_batches() == 0 || !self.has_capacity(shard) || self.scripts == ScriptPhase::InFlight
-        {
+        if shard.waiting_batches() == 0 || !self.has_capacity(shard) {
             return Action::Wait;
         }
         if shard.has_only_reads() {
@@ -352,11 +350,10 @@ impl Scheduler {
             return Action::Wait;
         }
         let plan = shard.next_entry();
-        if matches!(plan, EntryPlan::Scripts(_))
-            && (!self.is_idle() || shard.is_leader() && !shard.is_log_drained())
-        {
-            self.scripts = ScriptPhase::Draining;
-            return Action::Wait;
+        self.scripts = self.phase_before(plan, shard);
+        if self.scripts != ScriptPhase::Idle {
+            // The entries in flight may still commit, but the batches behind them were never proposed.
+            return if shard.has_lost_majority() { Action::RejectWaiting } else { Action::Wait };
         }
         if !self.linger.is_over(shard.waiting_batches(), self.entries_in_flight(), || shard.is_bulk()) {
             return Action::Wait;
@@ -383,8 +380,24 @@ impl Scheduler {
         Action::Propose(plan)
     }
 
-    fn is_idle(&self) -> bool {
-        self.entries_in_flight() == 0 && self.migration_entries == 0
+    /// What an entry has to wait for.
+    fn phase_before(&self, plan: EntryPlan, shard: &impl ShardView) -> ScriptPhase {
+        if let EntryPlan::Commands(_) = plan {
+            return if shard.may_overlap(plan) { ScriptPhase::Idle } else { ScriptPhase::Holding };
+        }
+        let is_state_known = match self.client_entries {
+            0 => !shard.is_leader() || shard.is_log_drained(),
+            _ => shard.may_overlap(plan),
+        };
+        if self.has_only_client_entries() && is_state_known {
+            ScriptPhase::Idle
+        } else {
+            ScriptPhase::Draining
+        }
+    }
+
+    fn has_only_client_entries(&self) -> bool {
+        !self.has_maintenance_entry && self.migration_entries == 0
     }
 
     fn has_capacity(&self, shard: &impl ShardView) -> bool {

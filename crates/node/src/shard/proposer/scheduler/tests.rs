@@ -24,6 +24,8 @@ struct FakeShard {
     is_deposed: bool,
     lacks_lease: bool,
     has_unapplied_entries: bool,
+    allows_overlap: bool,
+    has_script_entry: bool,
     has_expired_keys: bool,
     scripts_only_read: bool,
     is_eviction_behind: bool,
@@ -61,6 +63,9 @@ impl ShardView for FakeShard {
     }
     fn is_log_drained(&self) -> bool {
         !self.has_unapplied_entries
+    }
+    fn may_overlap(&self, plan: EntryPlan) -> bool {
+        self.allows_overlap || matches!(plan, Commands(_)) && !self.has_script_entry
     }
     fn is_quiet_for(&self, _: Duration) -> bool {
         !self.has_expired_keys
@@ -106,6 +111,7 @@ impl Model {
     fn send(&mut self, mut event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         for _ in 0..1000 {
+            self.shard.has_script_entry = self.in_flight.contains(&EntryKind::Scripts);
             let action = self.scheduler.on_event(event, &self.shard);
             if !matches!(action, Action::Wait | Action::RefreshQueue) {
                 actions.push(action);
@@ -161,7 +167,7 @@ impl Model {
     }
 
     fn propose(&mut self, plan: EntryPlan) -> Event {
-        assert!(!self.in_flight.contains(&EntryKind::Scripts));
+        assert!(self.shard.allows_overlap || !self.in_flight.contains(&EntryKind::Scripts));
         let (Commands(batches) | Scripts(batches)) = plan;
         self.shard.waiting.drain(..batches);
         match plan {
@@ -172,7 +178,14 @@ impl Model {
             }
             Scripts(_) if self.shard.is_deposed || self.shard.scripts_only_read => Event::ScriptsAnswered,
             Scripts(_) => {
-                assert!(self.in_flight.is_empty() && self.shard.is_log_drained());
+                let is_of_clients =
+                    |kind: &EntryKind| matches!(kind, EntryKind::Commands | EntryKind::Scripts);
+                assert!(self.in_flight.iter().all(is_of_clients));
+                assert!(if self.in_flight.is_empty() {
+                    self.shard.is_log_drained()
+                } else {
+                    self.shard.allows_overlap
+                });
                 self.in_flight.push(EntryKind::Scripts);
                 Event::ScriptsProposed { batches }
             }
@@ -250,7 +263,20 @@ fn scripts_wait_for_every_kind_of_entry() {
 }
 
 #[test]
-fn no_batch_is_proposed_behind_a_script_entry() {
+fn scripts_and_commands_overlap_except_with_maintenance() {
+    let mut model = Model::default();
+    model.shard.allows_overlap = true;
+    assert_eq!(model.submit(&[Script]), [Action::Propose(Scripts(1))]);
+    assert_eq!(model.submit(&[Write]), [Action::Propose(Commands(1))]);
+    assert_eq!(model.submit(&[Script]), [Action::Propose(Scripts(1))]);
+    model.complete(0);
+    model.send(Event::TickRequested);
+    assert_eq!(model.submit(&[Script]), []);
+    assert_eq!(model.complete(2), [Action::Propose(Scripts(1))]);
+}
+
+#[test]
+fn without_overlap_no_batch_is_proposed_behind_a_script_entry() {
     let mut model = Model::default();
     model.submit(&[Script]);
     assert_eq!(model.submit(&[Write]), []);
@@ -409,10 +435,11 @@ fn ticks_slow_down_when_idle_and_repeat_while_expired_keys_remain() {
 }
 
 #[test]
-#[should_panic(expected = "a batch was proposed behind a script")]
-fn proposing_behind_a_script_entry_panics() {
+#[should_panic(expected = "a batch was proposed that has to wait")]
+fn proposing_a_held_batch_panics() {
     let mut model = Model::default();
     model.submit(&[Script]);
+    model.submit(&[Write]);
     model.send(Event::CommandsProposed);
 }
 
@@ -451,6 +478,8 @@ fn random_step(model: &mut Model, random: &mut Random) {
         is_deposed: random.chance(3),
         lacks_lease: random.chance(3),
         has_unapplied_entries: random.chance(20),
+        allows_overlap: random.chance(50),
+        has_script_entry: false,
         has_expired_keys: random.chance(30),
         scripts_only_read: random.chance(30),
         is_eviction_behind: random.chance(20),
