@@ -112,6 +112,8 @@ pub struct ShardBatch {
     pub(crate) packed: Vec<u8>,
     items: Vec<Item>,
     has_writes: bool,
+    /// The router has sent it more than once.
+    pub(crate) is_resent: bool,
 }
 
 // Each command moves its batch many times, and the compiler calls `memcpy` for a larger one.
@@ -148,7 +150,7 @@ impl<'a> BatchCommand<'a> {
 impl ShardBatch {
     /// An empty batch.
     pub fn new(options: BatchOptions) -> ShardBatch {
-        ShardBatch { options, packed: Vec::new(), items: Vec::new(), has_writes: false }
+        ShardBatch { options, packed: Vec::new(), items: Vec::new(), has_writes: false, is_resent: false }
     }
 
     /// Appends a command. The batch runs only on a shard that owns `slot`.

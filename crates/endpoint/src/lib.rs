@@ -5,6 +5,7 @@
 //! The simulation runs this crate, so it uses only tokio's clock, and has no entropy and no sockets.
 
 mod batch;
+mod cache;
 mod link;
 mod pacing;
 mod replies;
@@ -21,14 +22,15 @@ pub mod wire;
 pub use batch::{
     BatchCommand, BatchOptions, Caller, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, PartOptions, Scope, ShardBatch,
 };
+pub use cache::{CacheFeed, CacheHit, CachedRead, MAX_STALENESS, NearCache};
 pub use link::{PING_INTERVAL, Retry, is_router_silent};
 pub use pacing::RoundPacing;
-pub use replies::{Message, Outcome, Positions, Replies, reply_len};
+pub use replies::{Message, Outcome, Positions, Provisos, Replies, reply_len};
 pub use router::{PendingBatch, Router};
 pub use routes::Routes;
 pub use script_routes::ScriptRoutes;
 pub use stalls::{ClientGeneration, Stall, StallCause, StallGuard};
 pub use stats::LinkStats;
 pub use transport::{ConnectError, PushListener, Transport};
-pub use view::{ClusterView, LeaderView, ShardView, Views};
+pub use view::{ClusterView, LeaderView, ReplicaView, ShardView, Views};
 pub use wire::{ByteStream, LINK_VERSION, LinkError, LinkStream, SizeLimit};

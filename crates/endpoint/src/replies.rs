@@ -1,7 +1,7 @@
 //! The outcome of a batch, and its encoded replies.
 
 use bytes::Bytes;
-use kvorum_cluster::{ShardId, ShardPosition};
+use kvorum_cluster::{Mandate, ShardId, ShardPosition};
 use kvorum_keyspace::Watched;
 
 /// How a batch ended.
@@ -46,6 +46,19 @@ pub struct Replies {
     /// The position since which the keys of the batch have not changed, if it
     /// [has asked](crate::BatchOptions::reports_last_change).
     pub last_change: Option<Box<ShardPosition>>,
+    /// The conditions under which the replies may be used.
+    pub provisos: Option<Box<Provisos>>,
+}
+
+/// What a leader says about the validity of replies.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Provisos {
+    /// The batch follows another, and is not in the log. It must run again if that one does.
+    pub is_unlogged: bool,
+    /// The leader has not confirmed that it leads. The router delivers the replies once witnesses have.
+    pub mandate: Option<Mandate>,
+    /// For each reply, if the batch has asked: in how many milliseconds something expires that it has read.
+    pub lifetimes_ms: Vec<Option<u64>>,
 }
 
 /// A position that each of some shards has reached.

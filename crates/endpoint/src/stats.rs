@@ -13,6 +13,10 @@ pub struct LinkStats {
     pub batches: AtomicU64,
     /// The batches that were queued again, because they only read or did not run.
     pub resent: AtomicU64,
+    /// The batches that were sent behind an unanswered one of their connection.
+    pub chained: AtomicU64,
+    /// The batches of reads that were confirmed by followers while they were at the leader.
+    pub witnessed: AtomicU64,
     /// The write batches whose replies arrived after their session had ended.
     pub recovered: AtomicU64,
     /// The batches whose outcome stayed unknown.

@@ -5,7 +5,7 @@ use crate::replies::{Message, Outcome};
 use crate::view::LeaderView;
 use crate::wire::LinkStream;
 use futures::future::BoxFuture;
-use kvorum_cluster::{ShardId, ShardPosition};
+use kvorum_cluster::{ServerId, ShardId, ShardPosition};
 use kvorum_resp::BufferMeter;
 use std::time::Duration;
 
@@ -18,6 +18,20 @@ pub trait Transport: Send + Sync + 'static {
         shard: ShardId,
         leader: &LeaderView,
     ) -> BoxFuture<'static, Result<LinkStream, ConnectError>>;
+
+    /// Connects to a follower, to ask it who leads. A failure must have no other effect.
+    fn connect_witness(
+        &self,
+        shard: ShardId,
+        follower: &LeaderView,
+    ) -> BoxFuture<'static, Result<LinkStream, ConnectError>> {
+        self.connect(shard, follower)
+    }
+
+    /// The server that this process is. Its leaders need no witnesses, because they are as near to their followers.
+    fn server(&self) -> Option<ServerId> {
+        None
+    }
 
     /// How long batches wait for a leader.
     fn hold_time(&self) -> Duration;

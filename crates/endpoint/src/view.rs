@@ -1,6 +1,8 @@
 //! What an endpoint knows about its cluster. Proxies receive it as JSON, so it must contain no secrets.
 
-use kvorum_cluster::{ADAPTIVE_HOLD, Address, CrossSlot, Mode, ServerId, Shard, ShardId, SlotSet, View};
+use kvorum_cluster::{
+    ADAPTIVE_HOLD, Address, CrossSlot, Mode, Replica, ReplicaId, ServerId, ShardId, SlotSet, View,
+};
 use kvorum_keyspace::DATABASES;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -48,9 +50,21 @@ pub struct ShardView {
     pub term: u64,
     /// The leader of that term, if it is known.
     pub leader: Option<LeaderView>,
+    /// All its replicas.
+    #[serde(default)]
+    pub replicas: Vec<ReplicaView>,
 }
 
-/// Where the leader of a shard runs.
+/// A replica of a shard.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicaView {
+    /// Its ID.
+    pub id: ReplicaId,
+    /// Where it runs.
+    pub place: LeaderView,
+}
+
+/// Where the leader of a shard runs, or a replica that may become it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LeaderView {
     /// Its server.
@@ -63,8 +77,7 @@ impl ClusterView {
     /// The part of a server's view that endpoints need.
     pub fn of(view: &View) -> ClusterView {
         let topology = &view.topology;
-        let leader = |shard: &Shard| {
-            let replica = view.leader(shard)?;
+        let place = |replica: &Replica| {
             let (host, port) = topology.address(replica.id)?;
             Some(LeaderView { server: replica.server, address: Address::new(host, port) })
         };
@@ -72,7 +85,10 @@ impl ClusterView {
             id: shard.id,
             slots: shard.slots.clone(),
             term: view.leaders.term(shard.id),
-            leader: leader(shard),
+            leader: view.leader(shard).and_then(place),
+            replicas: Vec::from_iter(
+                shard.replicas.iter().filter_map(|it| Some(ReplicaView { id: it.id, place: place(it)? })),
+            ),
         });
         let servers = topology.servers.values().map(|server| Address::new(&server.host, server.base_port));
         ClusterView {

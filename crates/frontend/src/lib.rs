@@ -71,4 +71,4 @@ pub use testing::fuzzing;
 
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
-pub use testing::simulation;
+pub use testing::{simulated_proxy, simulation};

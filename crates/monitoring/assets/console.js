@@ -71,13 +71,14 @@ function showEvents() {
     events().length ? h("ol", null, events().slice(0, 100).map(line)) : h("p.soft", null, "No events."))
 }
 
-/** A chart with `names` has a legend. Its first column is filled, unless it has a logarithmic scale. */
+/** A chart with `names` has a legend. Its first column is filled, unless it has a logarithmic scale. An optional one needs a value. */
 const CHARTS = [
   { title: "Commands per second", columns: ["commands_per_second", "gets_per_second", "sets_per_second"], names: ["all", "gets", "sets"], format: few },
   { title: "Command latency", columns: ["p99_ms", "p50_ms"], names: ["p99", "p50"], format: millis, log: true },
   { title: "Errors per second", columns: ["errors_per_second", "full_errors_per_second", "unavailable_errors_per_second", "unknown_errors_per_second",
     "refused_connections_per_second", "command_errors_per_second"], names: ["all", "OOM or disk full", "unavailable", "unknown outcome", "refused", "command errors"], format: few },
   { title: "Hit ratio", columns: ["hit_ratio"], format: percent },
+  { title: "Hit ratio of proxy caches", columns: ["proxy_hit_ratio"], format: percent, optional: true },
   { title: "Hits and misses per second", columns: ["hits_per_second", "misses_per_second"], names: ["hits", "misses"], format: few },
   { title: "Keys removed per second", columns: ["evicted_per_second", "expired_per_second"], names: ["evicted", "expired"], format: few },
   { title: "Data size", columns: ["data_bytes", "limit_bytes"], names: ["stored", "limit"], format: bytes, limited: true },
@@ -97,7 +98,8 @@ function showFigures() {
   if (!now.cluster) return show("figures")
   const values = index => rows.map(row => row[index])
   const series = ({ columns, names }) => columns.map((column, n) => ({ name: names?.[n], values: values(now.columns.indexOf(column)) }))
-  grid.show(CHARTS.map(chart => ({ ...chart, series: series(chart) })), values(0), [...numbered().keys()].map(event => event.at_ms), none)
+  const charts = CHARTS.map(chart => ({ ...chart, series: series(chart) })).filter(chart => !chart.optional || chart.series[0].values.some(Number.isFinite))
+  grid.show(charts, values(0), [...numbered().keys()].map(event => event.at_ms), none)
 }
 
 function showOverview() {

@@ -28,6 +28,7 @@ use kvorum_connection::port::state::PortState;
 use kvorum_connection::port::{Port, client_memory, random_hex};
 use kvorum_connection::process::reload::LiveSettings;
 use kvorum_connection::stats::{SAMPLE_INTERVAL, clock};
+use kvorum_endpoint::NearCache;
 use kvorum_memory::{MemoryPool, PoolLimits};
 use kvorum_platform::unix_socket::UnixListener;
 use parking_lot::Mutex;
@@ -51,6 +52,8 @@ pub(super) struct Blueprint {
     pub(super) settings: LiveSettings,
     pub(super) seeds: Arc<Seeds>,
     pub(super) own_settings: BTreeSet<String>,
+    pub(super) cache_prefixes: Vec<Vec<u8>>,
+    pub(super) cache_bytes: usize,
     pub(super) is_pinned: bool,
     pub(super) is_child: bool,
     pub(super) stopping: CancellationToken,
@@ -85,6 +88,8 @@ impl Generation {
             port: Arc::clone(&endpoint.port),
             servers: Servers::new(Arc::clone(&blueprint.seeds), cluster_id, Arc::clone(&server.allowance)),
             accounts: Accounts::new(&endpoint.port),
+            cache: (!blueprint.cache_prefixes.is_empty())
+                .then(|| Arc::new(NearCache::new(blueprint.cache_prefixes.clone(), blueprint.cache_bytes))),
             verifiers: Mutex::default(),
             reporting: tokio::sync::Mutex::default(),
             turns: Turns::default(),

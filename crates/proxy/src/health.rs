@@ -99,6 +99,18 @@ impl ProxyStatus {
         ] {
             out.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
         }
+        if let Some(cache) = &shared.cache {
+            let counts = shared.port.stats.proxy_cache.counts();
+            out.counter(
+                "kvorum_proxy_cache_hits_total",
+                "Reads that the cache answered.",
+                &[],
+                counts.hits as f64,
+            );
+            let help = "Reads of cached prefixes that went to a leader.";
+            out.counter("kvorum_proxy_cache_misses_total", help, &[], counts.misses as f64);
+            out.gauge("kvorum_proxy_cache_bytes", "Memory of the cache.", &[], cache.size_bytes() as f64);
+        }
         out.text()
     }
 

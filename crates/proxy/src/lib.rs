@@ -28,7 +28,7 @@ use self::accounts::turns::Turns;
 use self::error::{RETRY_PAUSE, UpstreamError};
 use self::generation::{Blueprint, Generation};
 use self::health::Counters;
-use self::limits::shares;
+use self::limits::{cache_bytes, shares};
 use self::servers::dial::ServerConnection;
 use self::servers::{Failures, Seeds, Servers};
 use futures::future::BoxFuture;
@@ -43,6 +43,7 @@ use kvorum_connection::process::reload::LiveSettings;
 use kvorum_connection::process::watchdog::{Watchdog, WatchdogThread};
 use kvorum_connection::sentinel::SentinelPort;
 use kvorum_connection::stats::clock;
+use kvorum_endpoint::NearCache;
 use kvorum_tls::TlsError;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -106,6 +107,8 @@ impl Proxy {
             settings: LiveSettings::new(config.clients.clone(), None)?,
             own_settings: config.own_settings.clone(),
             shares,
+            cache_prefixes: config.cache_prefixes.iter().map(|prefix| prefix.clone().into_bytes()).collect(),
+            cache_bytes: cache_bytes(&config),
             is_pinned: !config.follows_successor,
             is_child: config.is_child,
             seeds: Arc::new(Seeds::new(config)?),
@@ -165,6 +168,8 @@ struct Shared {
     port: Arc<Port>,
     servers: Servers,
     accounts: Accounts,
+    /// `None` without `cache-prefixes`.
+    cache: Option<Arc<NearCache>>,
     /// Idle connections for verifying passwords.
     verifiers: Mutex<Vec<ServerConnection>>,
     turns: Turns,

@@ -2,7 +2,7 @@
 
 use super::Shared;
 use super::accounts::account::Account;
-use kvorum_config::{MemoryLimit, usable_memory_bytes};
+use kvorum_config::{MemoryLimit, ProxyConfig, usable_memory_bytes};
 use kvorum_connection::command::proxy_protocol::for_proxy::Status;
 use kvorum_connection::limits::allowance::{Resources, Shares};
 use kvorum_keyspace::Args;
@@ -45,6 +45,15 @@ impl Shared {
             }
         }
     }
+}
+
+/// The capacity of the cache. Clients may take half of the memory, and a quarter stays for everything else.
+pub(super) fn cache_bytes(config: &ProxyConfig) -> usize {
+    let most = usable_memory_bytes() / 4;
+    if config.cache_bytes > most && !config.cache_prefixes.is_empty() {
+        warn!(bytes = most, "the cache gets a quarter of the proxy's memory, which is less than cache-bytes");
+    }
+    usize::try_from(config.cache_bytes.min(most)).unwrap_or(usize::MAX)
 }
 
 /// The limits for clients. The other files are for connections to servers.

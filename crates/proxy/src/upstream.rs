@@ -22,7 +22,7 @@ use kvorum_connection::route::UNKNOWN;
 use kvorum_connection::stats::count_relayed_error;
 use kvorum_connection::stats::notices::Notice;
 use kvorum_endpoint::Router;
-use kvorum_keyspace::{Args, Command, DATABASES, Error, Outcome};
+use kvorum_keyspace::{Args, Command, DATABASES, Error, Flags, Outcome};
 use kvorum_replica::Publication;
 use kvorum_resp::client::Reply;
 use parking_lot::Mutex;
@@ -182,6 +182,10 @@ impl Upstream for ClusterUpstream {
             let reply = shared.forward(&client, &request, Purpose::Run(command)).await;
             if let Some(error) = reply.as_ref().ok().and_then(|reply| reply.strip_prefix(b"-")) {
                 count_relayed_error(&shared.port.stats, error.trim_ascii_end());
+            }
+            // MIGRATE deletes its keys over the links of a server.
+            if let Some(cache) = shared.cache.as_ref().filter(|_| command.flags.has(Flags::WRITE)) {
+                cache.suspend();
             }
             if changes_state(command) && ["acl", "config"].contains(&command.container()) {
                 // As on a server, a change to users or limits applies to all clients before it is acknowledged.

@@ -9,6 +9,7 @@ use super::{Directive, Env, Place};
 use crate::error::ConfigError;
 use crate::settings::name::Setting;
 use crate::settings::{Config, ROWS};
+use crate::units::Bytes;
 use crate::values::spelling::{Form, flag, items};
 use crate::values::{HTTP_PORT_OFFSET, HttpPort, PeerAddresses, SentinelPort};
 use clap::{Arg, ArgAction, ArgMatches};
@@ -18,7 +19,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 /// Name, value name and description of the flags that a server lacks or defines differently.
-const OWN: [(&str, &str, &str); 16] = [
+const OWN: [(&str, &str, &str); 18] = [
     ("seeds", "HOST:PORT,...", "Base ports of one or more servers; the port defaults to 7100"),
     ("follow-successor", "yes|no", "Switch to a restored or recovered cluster at the seeds [default: yes]"),
     ("port", "PORT", "Port for clients; 0 disables it [default: 6379]"),
@@ -32,6 +33,12 @@ const OWN: [(&str, &str, &str); 16] = [
     ("sentinel-names", "NAME,...", "Further master names to list there, which redis-py needs"),
     ("http-port", "PORT", "Port for health checks and metrics; 0 disables it [default: port + 99]"),
     ("protected-mode", "yes|no", "Refuse remote clients while the cluster has no password [default: yes]"),
+    (
+        "cache-prefixes",
+        "PREFIX,...",
+        "Answer reads of these keys from a cache, which may be 500 ms stale [default: none]",
+    ),
+    ("cache-bytes", "SIZE", "Memory for that cache; at most a quarter of the proxy's [default: 64mb]"),
     ("threads", "N", "Number of threads for clients [default: 1]"),
     ("tls", "MODE", "TLS for clients and HTTP: `off`, `optional` or `required` [default: off]"),
     ("upstream-tls", "yes|no", "Connect to the servers with TLS [default: yes if a certificate is set]"),
@@ -40,6 +47,11 @@ const OWN: [(&str, &str, &str); 16] = [
     ("upstream-key", "FILE", "Private key for --upstream-cert"),
     ("upstream-addresses", "FROM=TO,...", "Overrides for announced base ports, each side as HOST:PORT"),
 ];
+
+const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
+const MIN_CACHE_BYTES: u64 = 64 << 10;
+/// Each read is compared with all prefixes.
+const MAX_CACHE_PREFIXES: usize = 100;
 
 /// Name prefixes of the server settings that apply to the proxy unchanged.
 const SHARED: [&str; 29] = [
@@ -94,6 +106,10 @@ pub struct ProxyConfig {
     pub seeds: Vec<Address>,
     /// What its Sentinel port lists beside the servers' `sentinel-master-name`.
     pub sentinel_names: Vec<String>,
+    /// The prefixes of the keys whose reads it caches.
+    pub cache_prefixes: Vec<String>,
+    /// The memory that was asked for that cache.
+    pub cache_bytes: u64,
     /// Whether the proxy switches to a cluster that was restored or recovered from its own.
     pub follows_successor: bool,
     /// Replacements for the base ports that servers announce.
@@ -161,6 +177,9 @@ impl ProxyConfig {
                 Ok(items(text).map(str::to_owned).collect())
             })?
             .unwrap_or_default(),
+            cache_prefixes: parsed(flags.get("cache-prefixes", env), parse_prefixes)?.unwrap_or_default(),
+            cache_bytes: parsed(flags.get("cache-bytes", env), parse_cache_size)?
+                .unwrap_or(DEFAULT_CACHE_BYTES),
             follows_successor: parsed(flags.get("follow-successor", env), parse_flag)?.unwrap_or(true),
             addresses: parsed(flags.get("upstream-addresses", env), str::parse)?.unwrap_or_default(),
             is_child: false,
@@ -246,6 +265,28 @@ fn parse_flag(text: &str) -> Result<bool, String> {
     flag(text).ok_or_else(|| "expected yes or no".to_owned())
 }
 
+fn parse_prefixes(text: &str) -> Result<Vec<String>, String> {
+    let prefixes: Vec<String> = items(text).map(str::to_owned).collect();
+    if prefixes.len() > MAX_CACHE_PREFIXES {
+        return Err(format!("at most {MAX_CACHE_PREFIXES} prefixes are allowed"));
+    }
+    match prefixes.iter().find(|prefix| prefix.ends_with('*')) {
+        Some(pattern) => Err(format!("{pattern:?} is a pattern; give the beginning of the keys, without *")),
+        None => Ok(prefixes),
+    }
+}
+
+fn parse_cache_size(text: &str) -> Result<u64, String> {
+    let mut size = 0;
+    Form::Bytes.read(text, |text| text.parse().map(|Bytes(bytes)| size = bytes))?;
+    if size < MIN_CACHE_BYTES {
+        return Err(format!(
+            "expected at least {MIN_CACHE_BYTES} bytes; to turn the cache off, give it no prefixes"
+        ));
+    }
+    Ok(size)
+}
+
 fn parse_seed(text: &str) -> Result<Address, String> {
     match is_host(text) {
         true => Ok(Address::new(text, Config::default().base_port)),
@@ -292,7 +333,8 @@ impl clap::FromArgMatches for ProxyFlags {
         for (name, ..) in FLAGS.iter() {
             let Some(values) = matches.get_many::<String>(name) else { continue };
             let mut values: Vec<String> = values.cloned().collect();
-            let value = if name == PER_CLASS { Some(values.join(" ")) } else { values.pop() };
+            let adds_up = name == PER_CLASS || name == "cache-prefixes";
+            let value = if adds_up { Some(values.join(" ")) } else { values.pop() };
             flags = flags.with(name, value);
         }
         Ok(flags)
@@ -330,6 +372,17 @@ mod tests {
     }
 
     #[test]
+    fn the_cache_is_off_until_it_has_prefixes() {
+        assert!(load(&[], "--seeds a").unwrap().cache_prefixes.is_empty());
+        let config =
+            load(&[("KVORUM_PROXY_CACHE_PREFIXES", "entity:, {a}")], "--seeds a --cache-bytes 2MiB").unwrap();
+        assert_eq!(config.cache_prefixes, ["entity:", "{a}"]);
+        assert_eq!(config.cache_bytes, 2 << 20);
+        let repeated = load(&[], "--seeds a --cache-prefixes a: --cache-prefixes b:").unwrap();
+        assert_eq!(repeated.cache_prefixes, ["a:", "b:"]);
+    }
+
+    #[test]
     fn flags_override_variables() {
         let variables =
             [("KVORUM_PROXY_SEEDS", "a"), ("KVORUM_PROXY_PORT", "1"), ("KVORUM_PROXY_TIMEOUT", "2min")];
@@ -360,6 +413,9 @@ mod tests {
             ("--seeds a --sentinel-port 6379", "conflicts"),
             ("--seeds a --port 0 --unixsocket s --sentinel-port 26379", "requires a --port"),
             ("--seeds a --maxclients 0", "maxclients: 0 is out of range"),
+            ("--seeds a --cache-prefixes a:,entity:*", "is a pattern"),
+            ("--seeds a --cache-bytes much", "cache-bytes"),
+            ("--seeds a --cache-bytes 0", "at least 65536 bytes"),
             ("--seeds a --upstream-key k", "require each other"),
             ("--seeds a --cluster-secret-file s", "unexpected argument"),
         ] {

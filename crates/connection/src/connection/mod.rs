@@ -7,7 +7,7 @@
 //! - A batch that finds no leader has not run. It is deferred with everything behind it, and routed again
 //!   until there is a leader or the hold times out. If a later batch has run meanwhile, it fails instead.
 //! - A batch with an indefinite outcome gets `-UNKNOWN` and is never retried. No later write overtakes it.
-//! - At the endpoint and on a former leader, keyspace commands form rounds instead (`rounds`).
+//! - At the endpoint and on a former leader, keyspace commands form rounds instead (`rounds`), several of which may be in flight.
 //! - CLIENT PAUSE also defers commands, until the pause ends.
 //! - Many clients write a whole pipeline before they read, so reading continues while replies are unsent.
 //!   Requests take less memory than their replies, so they are buffered and run as the client reads. They run
@@ -475,7 +475,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if !self.session.penalty.is_zero() {
             tokio::time::sleep(std::mem::take(&mut self.session.penalty)).await;
         }
-        self.close_batch().await;
+        if self.pipeline.open_round().is_some() {
+            self.start_round(false).await;
+        } else {
+            self.close_batch().await;
+        }
         self.await_announcements().await;
         self.decoder = decoder;
         // Batches that completed at once may have made room for more.

@@ -88,6 +88,7 @@ impl PortStatus {
             query_limit_disconnections: stats.query_limit_disconnections.load(Ordering::Relaxed),
             output_limit_disconnections: stats.output_limit_disconnections.load(Ordering::Relaxed),
             evicted_clients: stats.evicted_clients.load(Ordering::Relaxed),
+            proxy_cache: stats.proxy_cache.counts(),
             holds: stats.holds.load(Ordering::Relaxed),
             maxclients: port.settings.maxclients.get(),
             slowlog_entries: port.slowlog.len() as u64,
@@ -219,6 +220,8 @@ pub struct PortSnapshot {
     pub evicted_clients: u64,
     /// Times that a connection was held because there was no leader.
     pub holds: u64,
+    /// The hits and misses that proxies have reported for their caches.
+    pub proxy_cache: crate::stats::proxy_cache::CacheCounts,
     /// The value of the setting.
     pub maxclients: u64,
     /// The length of the slow log.

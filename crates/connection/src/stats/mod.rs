@@ -13,6 +13,7 @@ pub mod info_cache;
 pub mod keyspace;
 pub mod latency;
 pub mod notices;
+pub mod proxy_cache;
 pub mod report;
 pub mod slowlog;
 pub mod standalone_uses;
@@ -22,6 +23,7 @@ use crate::limits::memory::rejections::{OomRejections, is_over_data_limit, witho
 use crate::stats::errors::ErrorCounts;
 use crate::stats::histogram::{Distribution, Histogram};
 use crate::stats::keyspace::KeyspaceCounts;
+use crate::stats::proxy_cache::CacheCounters;
 use crate::stats::report::PendingReport;
 use crate::stats::unknown::UnknownCommands;
 use kvorum_keyspace::command::Table;
@@ -67,6 +69,8 @@ pub struct PortStats {
     pub unknown_commands: UnknownCommands,
     /// Commands rejected for lack of memory. CONFIG RESETSTAT keeps them, because health depends on them.
     pub oom: OomRejections,
+    /// CONFIG RESETSTAT keeps them, because only their growth is shown.
+    pub proxy_cache: CacheCounters,
     /// Connections accepted.
     pub connections_received: AtomicU64,
     /// Connections that ended.
@@ -166,6 +170,7 @@ impl PortStats {
             connections_closed: AtomicU64::new(0),
             connections_rejected: AtomicU64::new(0),
             protected_refusals: AtomicU64::new(0),
+            proxy_cache: CacheCounters::default(),
             commands_processed: AtomicU64::new(0),
             input_bytes: AtomicU64::new(0),
             output_bytes: AtomicU64::new(0),

@@ -5,6 +5,7 @@
 //! names must be known or well-formed, and each number is limited.
 
 use super::errors::{ErrorCounts, MAX_ERROR_CODES};
+use super::proxy_cache::CacheCounts;
 use super::{Count, PortStats, histogram, unknown};
 use crate::limits::memory::rejections::without_abort;
 use kvorum_keyspace::{Command, Error, Flags, Run};
@@ -28,6 +29,7 @@ pub struct ProxyReport {
     errors: ErrorCounts,
     abort_causes: ErrorCounts,
     unknown_commands: BTreeMap<String, u64>,
+    cache: CacheCounts,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -54,6 +56,8 @@ pub(super) struct PendingReport {
     /// Whether no server counts the calls of a server command.
     is_local: fn(&Command) -> bool,
     report: Mutex<ProxyReport>,
+    /// Those of the cache at the last report. Hits are too many for the lock above.
+    reported_cache: Mutex<CacheCounts>,
 }
 
 impl PendingReport {
@@ -77,7 +81,11 @@ impl PendingReport {
 impl PortStats {
     /// Makes this the port of a proxy. `is_local` selects the server commands that never reach a server.
     pub fn start_reporting(&self, is_local: fn(&Command) -> bool) {
-        self.pending_report.get_or_init(|| PendingReport { is_local, report: Mutex::default() });
+        self.pending_report.get_or_init(|| PendingReport {
+            is_local,
+            report: Mutex::default(),
+            reported_cache: Mutex::default(),
+        });
     }
 
     fn change_report(&self, change: impl FnOnce(&mut ProxyReport)) {
@@ -121,12 +129,17 @@ impl PortStats {
     }
 
     pub fn has_report(&self) -> bool {
-        self.pending_report.get().is_some_and(|pending| *pending.report.lock() != ProxyReport::default())
+        self.pending_report.get().is_some_and(|pending| {
+            *pending.report.lock() != ProxyReport::default()
+                || *pending.reported_cache.lock() != self.proxy_cache.counts()
+        })
     }
 
     pub fn take_report(&self) -> ProxyReport {
-        let pending = self.pending_report.get();
-        pending.map(|pending| std::mem::take(&mut *pending.report.lock())).unwrap_or_default()
+        let Some(pending) = self.pending_report.get() else { return ProxyReport::default() };
+        let counts = self.proxy_cache.counts();
+        let cache = counts.since(std::mem::replace(&mut pending.reported_cache.lock(), counts));
+        ProxyReport { cache, ..std::mem::take(&mut *pending.report.lock()) }
     }
 }
 
@@ -139,6 +152,8 @@ impl PortStats {
                 self.add_reported_command(index, reported, tracks_latency);
             }
         }
+        let CacheCounts { hits, misses } = report.cache;
+        self.proxy_cache.add(CacheCounts { hits: MAX_COUNT.min(hits), misses: MAX_COUNT.min(misses) });
         for (code, count) in valid_errors(&report.errors) {
             self.error_replies.fetch_add(count, Ordering::Relaxed);
             self.errors.lock().add(code, count);

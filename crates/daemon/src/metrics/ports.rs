@@ -69,6 +69,16 @@ pub(super) fn endpoint(server: &ServerContext, out: &mut Exposition) {
         ),
         ("kvorum_endpoint_batches_total", "Batches of commands sent over links.", &links.batches),
         (
+            "kvorum_endpoint_chained_batches_total",
+            "Batches sent behind an unanswered one of their connection.",
+            &links.chained,
+        ),
+        (
+            "kvorum_endpoint_witnessed_batches_total",
+            "Batches of quorum reads that took one round trip.",
+            &links.witnessed,
+        ),
+        (
             "kvorum_endpoint_link_timeouts_total",
             "Links closed because the leader was silent.",
             &links.silences,

@@ -5,7 +5,7 @@ use super::{Connection, Event, Flight, Hold, Interest, Kind, Session, ShardLink}
 use crate::replies::Outcome;
 use crate::routes::Routes;
 use crate::stats::increment;
-use crate::wire::{Request, Tag};
+use crate::wire::{CHAINED_LANES, PART_BYTES, Request, Tag};
 use kvorum_cluster::Mode;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -14,6 +14,8 @@ use tokio::time::Instant;
 const RETURNS: u32 = 8;
 /// How long a leader keeps a batch that waits for a cross-slot request.
 const LEADER_WAIT: Duration = Duration::from_millis(500);
+/// A larger batch may travel in parts, so that a batch which follows it would arrive first.
+const FOLLOWED_BYTES: usize = PART_BYTES - (8 << 10);
 const TOO_MANY: &str = "ERR too many commands are waiting for this shard";
 
 impl ShardLink {
@@ -33,6 +35,31 @@ impl ShardLink {
         // In an open session, only a slot without an owner keeps a batch queued. That starts a hold.
         self.needs_dispatch |= !self.dispatch(lane, routes) && self.claim().is_some() && !self.seeks_owner();
         Some((lane, ticket))
+    }
+
+    /// Accepts a batch that runs only behind the one at `previous`. It gets [`Outcome::Reroute`] if that is impossible.
+    pub(crate) fn submit_after(
+        &mut self,
+        (lane, ticket): (u32, u64),
+        mut flight: Flight,
+        routes: &Routes,
+    ) -> Option<(u32, u64)> {
+        let can_send =
+            flight.is_plain() && self.claim().is_some_and(|claim| flight.batch.is_within(claim.slots));
+        let previous = self.lanes.get_mut(lane).filter(|previous| {
+            previous.ticket == ticket
+                && previous.is_plain()
+                && !previous.batch.is_resent
+                && previous.packed.len() <= FOLLOWED_BYTES
+        });
+        let Some(number) = previous.and_then(|it| it.number).filter(|_| can_send && lane < CHAINED_LANES)
+        else {
+            flight.deliver(Outcome::Reroute, |_, _| ());
+            return None;
+        };
+        flight.follows = Some(Tag { lane, number });
+        increment(&self.stats.chained);
+        self.submit(flight, routes)
     }
 
     /// Whether a batch is unsent because no leader is known, or the last attempt to reach it has failed.
@@ -108,6 +135,10 @@ impl ShardLink {
             self.counter += 1;
             flight.number = Some(self.counter);
             self.sent_writes += usize::from(flight.kind == Kind::Write);
+            flight.is_witnessed = flight.kind == Kind::Read
+                && flight.is_plain()
+                && !flight.batch.is_resent
+                && self.witnesses.take_read();
             let session = self.key.map_or(0, |key| key.id);
             let request = flight.request(Tag { lane, number: self.counter }, session);
             if let Request::Batch(_) = request {
@@ -153,7 +184,11 @@ impl ShardLink {
         if flight.is_unwanted() {
             return self.finish(lane, Outcome::Cancelled);
         }
+        if flight.follows.is_some() {
+            return self.finish(lane, Outcome::Reroute);
+        }
         flight.number = None;
+        flight.batch.is_resent = true;
         self.sent_writes -= usize::from(flight.kind == Kind::Write);
         // A blocked command may outlive any number of sessions.
         let may_block = flight.batch.is_blocking() || matches!(flight.kind, Kind::Call { .. });

@@ -1,6 +1,7 @@
 //! The batches that a router has accepted for one shard. Each keeps its lane until it has an outcome.
 
 use crate::batch::{PartOptions, ShardBatch};
+use crate::cache::Mark;
 use crate::replies::Outcome;
 use crate::wire::{BatchRequest, Request, Tag};
 use bytes::Bytes;
@@ -15,6 +16,9 @@ use tokio::time::Instant;
 const KEPT_LANES: usize = 256;
 /// Blocking commands leave this many lanes, so that leaked clients that block for ever do not stop all others.
 const NONBLOCKING_LANES: usize = 4096;
+
+/// The replies of reads that follow another batch may have to wait for their turn. Larger ones are read again then.
+const FOLLOWER_REPLY_BYTES: usize = 2 << 20;
 
 /// Whether a server command may run again after its reply was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,6 +79,12 @@ pub(crate) struct Flight {
     /// When it first came back without having run, and how often it has since.
     pub(super) returned: Option<(Instant, u32)>,
     pub(crate) round: Option<Box<RoundRole>>,
+    /// The batch of the same connection that has to run first.
+    pub(super) follows: Option<Tag>,
+    /// Whether the witnesses are asked about its current transmission.
+    pub(super) is_witnessed: bool,
+    /// When it was accepted, if the cache may keep its replies.
+    pub(crate) cache_mark: Option<Mark>,
     done: oneshot::Sender<(ShardBatch, Outcome)>,
 }
 
@@ -84,6 +94,7 @@ impl Flight {
         kind: Kind,
     ) -> (Flight, oneshot::Receiver<(ShardBatch, Outcome)>) {
         let packed = std::mem::take(&mut batch.packed).into();
+        batch.is_resent = false;
         let (done, outcome) = oneshot::channel();
         let interest = Interest::Waiting;
         (
@@ -96,6 +107,9 @@ impl Flight {
                 number: None,
                 returned: None,
                 round: None,
+                follows: None,
+                is_witnessed: false,
+                cache_mark: None,
                 done,
             },
             outcome,
@@ -113,6 +127,18 @@ impl Flight {
             || self.interest == Interest::Withdrawn && self.batch.has_blocking_command()
     }
 
+    pub(super) fn is_following_read(&self) -> bool {
+        self.follows.is_some() && self.kind == Kind::Read
+    }
+
+    /// Whether it is a plain batch of a client for one shard.
+    pub(super) fn is_plain(&self) -> bool {
+        matches!(self.kind, Kind::Read | Kind::Write)
+            && self.round.is_none()
+            && !self.batch.options.scope.is_cluster()
+            && !self.batch.is_blocking()
+    }
+
     pub(super) fn request(&self, tag: Tag, session: u64) -> Request<'_> {
         let part = match self.round.as_deref() {
             Some(RoundRole::Decision(parts)) => return Request::Decide(tag, parts.clone()),
@@ -124,7 +150,16 @@ impl Flight {
             _ => (false, self.batch.databases().collect()),
         };
         let packed = self.packed.clone();
+        let mut reply_limit = self.batch.options.reply_limit;
+        if self.is_following_read() {
+            reply_limit =
+                Some(reply_limit.map_or(FOLLOWER_REPLY_BYTES, |limit| limit.min(FOLLOWER_REPLY_BYTES)));
+        }
         Request::Batch(BatchRequest {
+            follows: self.follows,
+            is_witnessed: self.is_witnessed,
+            reports_lifetimes: self.cache_mark.is_some(),
+            reply_limit,
             tag,
             session,
             part,
@@ -135,11 +170,16 @@ impl Flight {
         })
     }
 
-    /// Hands the outcome to the client, or returns it if the client has left.
-    pub(crate) fn deliver(mut self, outcome: Outcome) -> Option<Outcome> {
+    /// Hands the outcome to the client, or returns it if the client has left. `observe` sees it first.
+    pub(crate) fn deliver(
+        mut self,
+        outcome: Outcome,
+        observe: impl FnOnce(&ShardBatch, &Outcome),
+    ) -> Option<Outcome> {
         if !self.batch.is_empty() {
             self.batch.packed = self.packed.into();
         }
+        observe(&self.batch, &outcome);
         self.done.send((self.batch, outcome)).err().map(|(_, outcome)| outcome)
     }
 }

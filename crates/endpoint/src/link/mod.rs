@@ -5,27 +5,32 @@
 //! - A write is queued again only after [`Status::NotRun`](crate::wire::Status::NotRun) for its own tag.
 //! - Batches are sent only in an open session, and a write times out only outside one. So the `Open` that
 //!   fences it precedes every later batch.
+//! - A batch that follows another is sent once. Only its caller knows when it may be sent again.
 
+mod barriers;
 mod deadlines;
 mod dispatch;
 mod heartbeat;
 mod lanes;
 mod recovery;
 mod unfenced;
+mod witnesses;
 
 pub use heartbeat::is_router_silent;
 pub use lanes::Retry;
 pub(crate) use lanes::{Flight, Interest, Kind, RoundRole};
 
+use crate::cache::{Mark, NearCache};
 use crate::replies::Outcome;
 use crate::routes::Routes;
 use crate::stalls::StallGuard;
 use crate::stats::{LinkStats, increment};
 use crate::view::{LeaderView, ShardView};
 use crate::wire::{FrameWriter, Request};
+use barriers::Barriers;
 use bytes::Bytes;
 use heartbeat::Heartbeats;
-use kvorum_cluster::{PartId, SessionKey, ShardId, ShardPosition, SlotSet};
+use kvorum_cluster::{PartId, ServerId, SessionKey, ShardId, ShardPosition, SlotSet};
 use lanes::Lanes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +38,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use unfenced::UnfencedWrites;
+use witnesses::Witnesses;
 
 /// A link that is in use gets a ping when nothing has arrived for this long, and always while commands are blocked.
 pub const PING_INTERVAL: Duration = Duration::from_millis(250);
@@ -84,6 +90,11 @@ pub(crate) struct ShardLink {
     ping_at: Option<Instant>,
     quiet_intervals: u32,
     heartbeats: Heartbeats,
+    pub(crate) witnesses: Witnesses,
+    /// See [`Transport::server`](crate::Transport::server).
+    own_server: Option<ServerId>,
+    cache: Option<Arc<NearCache>>,
+    barriers: Barriers,
     subscription: Subscription,
     acknowledged: u64,
     has_missed_pushes: bool,
@@ -126,6 +137,8 @@ pub(crate) enum Event {
     Prepared(oneshot::Sender<PartId>, PartId),
     Push(Bytes),
     PushesLost,
+    /// All writes that were acknowledged before this mark have been pushed.
+    Settled(Mark),
     /// [`ShardLink::has_subscribed`] may have changed.
     Subscribed,
 }
@@ -150,8 +163,16 @@ impl ShardLink {
         subscription: Subscription,
         stats: Arc<LinkStats>,
         stalls: Arc<StallGuard>,
+        own_server: Option<ServerId>,
+        cache: Option<Arc<NearCache>>,
     ) -> ShardLink {
+        let mut witnesses = Witnesses::default();
+        witnesses.set_replicas(&view.replicas);
         ShardLink {
+            witnesses,
+            own_server,
+            cache,
+            barriers: Barriers::default(),
             shard: view.id,
             stats,
             stalls,
@@ -220,6 +241,7 @@ impl ShardLink {
 
     pub(crate) fn on_view(&mut self, view: &ShardView, now: Instant) {
         self.has_leader = view.leader.is_some();
+        self.witnesses.set_replicas(&view.replicas);
         if !self.has_leader || view.leader == self.leader && view.term == self.term {
             return;
         }
@@ -297,7 +319,9 @@ impl ShardLink {
             self.give_up(&Outcome::Unavailable);
         }
         self.check_deadlines(now);
+        self.release_reads(now);
         self.send_heartbeat(routes, now);
+        self.send_barrier(routes, now);
         // An idle session is replaced too: that keeps the routes current, and releases the old one.
         if self.retry_at.is_none() && (is_in_use || !self.is_dormant) {
             self.reconnect();
@@ -317,6 +341,8 @@ impl ShardLink {
             self.ping_at,
             self.heartbeats.next_at,
             self.check_deadlines_at,
+            self.witnesses.deadline(),
+            self.barriers.next_at,
         ];
         timers.into_iter().chain([self.outage.end(hold), self.migration.end(hold)]).flatten().min()
     }

@@ -1,7 +1,7 @@
 //! Handles responses and failures: fence the old session, ask about its writes, and only then resend.
 
 use super::{
-    Connection, Event, Heartbeats, Hold, Interest, Kind, MIN_BACKOFF, RoundRole, Session, ShardLink,
+    Barriers, Connection, Event, Heartbeats, Hold, Interest, Kind, MIN_BACKOFF, RoundRole, Session, ShardLink,
 };
 use crate::replies::Outcome;
 use crate::stats::increment;
@@ -15,6 +15,11 @@ impl ShardLink {
         match (response, &self.session) {
             (Response::Reply(tag, status), _) => self.on_reply(tag, status, now)?,
             (Response::Prepared(tag, id), _) => self.on_prepared(tag, id),
+            (Response::Mandate(mandate), _) => {
+                let is_remote = self.leader.as_ref().map(|leader| leader.server) != self.own_server;
+                self.witnesses.set_mandate(is_remote.then_some(mandate));
+            }
+            (Response::Settled(number, has_all), _) => self.on_settled(number, has_all),
             (Response::Position(position), _) => self.position = Some(position),
             (Response::OpenedAt(clock), Session::Opening) => {
                 self.stalls.check_shard_clock(self.shard, clock);
@@ -82,8 +87,16 @@ impl ShardLink {
             {
                 self.finish(lane, Outcome::Unavailable)
             }
-            Status::Done(outcome) => {
-                if let Outcome::Replies(replies) = &outcome {
+            Status::Done(Outcome::TooLarge) if flight.is_following_read() => {
+                self.finish(lane, Outcome::Reroute)
+            }
+            Status::Done(mut outcome) => {
+                let mut mandate = None;
+                if let Outcome::Replies(replies) = &mut outcome {
+                    mandate = replies.provisos.as_mut().and_then(|provisos| provisos.mandate.take());
+                    if mandate.is_some() && !flight.is_witnessed {
+                        return Err(LinkError::Invalid("mandate"));
+                    }
                     if !(1..=flight.batch.len().max(1)).contains(&replies.count) {
                         return Err(LinkError::Invalid("reply count"));
                     }
@@ -92,10 +105,15 @@ impl ShardLink {
                     }
                 }
                 self.backoff = MIN_BACKOFF;
-                self.finish(lane, outcome);
+                match mandate {
+                    Some(mandate) => self.finish_witnessed(Tag { lane, number }, mandate, outcome, now),
+                    None => self.finish(lane, outcome),
+                }
             }
             // Its round is planned anew.
-            Status::NotRun if flight.round.is_some() => self.finish(lane, Outcome::Reroute),
+            Status::NotRun if flight.round.is_some() || flight.follows.is_some() => {
+                self.finish(lane, Outcome::Reroute)
+            }
             Status::NotRun if is_open => self.on_returned(lane, now),
             Status::NotRun => self.requeue(lane, now),
             Status::InDoubt if flight.kind != Kind::Write => self.finish(lane, Outcome::Unknown),
@@ -177,6 +195,8 @@ impl ShardLink {
     }
 
     fn end_session(&mut self) {
+        self.witnesses.set_mandate(None);
+        self.barriers = Barriers::default();
         if let Session::Open(_) = std::mem::replace(&mut self.session, Session::Closed) {
             self.has_new_claim = true;
             self.migration = Hold::Inactive;

@@ -3,11 +3,12 @@
 //! A *round* is one batch per shard, sent in parallel. `classify` and `split` turn a command into parts with
 //! one slot each. `queue` decides synchronously which parts form the next round, and merges the replies. A round that
 //! needs a place in the order of all shards is `prepared`. A command that needs several steps or all shards is a `job`,
-//! and runs alone.
+//! and runs alone. `chain` overlaps the rounds of one connection.
 //! `docs/internals/rounds.md` has the rules.
 //!
 //! Out of scope: authorization, and everything that makes a batch run exactly once.
 
+mod chain;
 mod classify;
 mod job;
 mod prepared;
@@ -26,6 +27,7 @@ use crate::{
     BatchOptions, Message, Outcome, PartOptions, PendingBatch, Positions, RoundPacing, Router, Routes,
     ScriptRoutes, ShardBatch,
 };
+use chain::Chain;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use job::{Cancellation, Flights, Job, JobResult};
@@ -100,6 +102,8 @@ pub trait Shards: Clone + Send + Sync + 'static {
     fn routes(&self) -> Option<Arc<Routes>>;
     /// See [`Router::send`].
     fn send(&self, shard: ShardId, batch: ShardBatch) -> Self::Pending;
+    /// See [`Router::send_after`].
+    fn send_after(&self, previous: &Self::Pending, batch: ShardBatch) -> Self::Pending;
     /// See [`Router::prepare`].
     fn prepare(
         &self,
@@ -140,6 +144,10 @@ impl Shards for Router {
 
     fn send(&self, shard: ShardId, batch: ShardBatch) -> PendingBatch {
         Router::send(self, shard, batch)
+    }
+
+    fn send_after(&self, previous: &PendingBatch, batch: ShardBatch) -> PendingBatch {
+        Router::send_after(self, previous, batch)
     }
 
     fn prepare(
@@ -211,7 +219,10 @@ pub struct Rounds<S: Shards = Router> {
     subscription: Option<BoxFuture<'static, ()>>,
     /// No further command may join.
     is_closed: bool,
+    /// Its command [runs alone](runs_alone).
+    is_alone: bool,
     has_started: bool,
+    chain: Chain,
 }
 
 /// The wait of a blocking command. It outlasts resubmissions, so they get only the remaining time.
@@ -238,6 +249,8 @@ impl<S: Shards> Rounds<S> {
             blocked: None,
             subscription: None,
             is_closed: false,
+            is_alone: false,
+            chain: Chain::default(),
             has_started: false,
         }
     }
@@ -256,6 +269,8 @@ impl<S: Shards> Rounds<S> {
     pub fn reopen(&mut self, options: RoundOptions) {
         self.queue.reopen(self.shards.routes(), options);
         self.is_closed = false;
+        self.is_alone = false;
+        self.chain = Chain::default();
         self.has_started = false;
     }
 
@@ -270,7 +285,8 @@ impl<S: Shards> Rounds<S> {
 
     /// Adds an authorized command whose arity is valid. A rejection, such as CROSSSLOT, becomes its reply.
     pub fn push(&mut self, command: &'static Command, db: u16, args: Args<'_>) {
-        self.is_closed |= runs_alone(command);
+        self.is_alone |= runs_alone(command);
+        self.is_closed |= self.is_alone;
         if command.flags.has(Flags::BLOCKING) {
             let timeout = blocking::timeout(command, args);
             self.blocked = Some(match timeout {
@@ -303,6 +319,9 @@ impl<S: Shards> Rounds<S> {
             && timer.poll_unpin(cx).is_ready()
         {
             self.unblock(false);
+        }
+        if self.chain.is_following() {
+            ready!(self.end_following(cx, out));
         }
         loop {
             self.take_outcomes(cx, out);
@@ -338,6 +357,7 @@ impl<S: Shards> Rounds<S> {
                 Outcome::Cancelled if wants_error => Outcome::Refused(UNBLOCKED.to_owned()),
                 outcome => outcome,
             };
+            self.chain.record_outcome(ticket, &batch, &outcome);
             self.queue.settle(ticket, batch, outcome, out);
             false
         });
@@ -365,6 +385,9 @@ impl<S: Shards> Rounds<S> {
             return self.cancel_job();
         }
         let mut send = |ticket: Ticket, batch| {
+            if ticket.is_whole() {
+                self.chain.record_attempt(&batch);
+            }
             let pending = shards.send(ticket.target.shard, batch);
             if matches!(self.blocked, Some(Blocked::Cancelled { .. })) {
                 S::cancel(&pending);
@@ -470,6 +493,7 @@ impl<S: Shards> Rounds<S> {
     }
 }
 
-fn runs_alone(command: &Command) -> bool {
+/// Whether a command shares its round with no other, and waits for all earlier rounds.
+pub fn runs_alone(command: &Command) -> bool {
     command.flags.has(Flags::BLOCKING) || command.flags.has(Flags::WALKS_KEYS) || command.kills_scripts()
 }

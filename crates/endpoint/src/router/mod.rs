@@ -3,15 +3,18 @@
 //! A caller encodes its batch into the link's queue under one short lock. One task per shard does all I/O
 //! and timing, and delivers the outcomes.
 
+mod cached;
 mod pending;
 mod state;
 mod task;
 #[cfg(test)]
 mod tests;
+mod witnesses;
 
 pub use pending::PendingBatch;
 
 use crate::batch::{BatchOptions, PartOptions, ShardBatch};
+use crate::cache::NearCache;
 use crate::link::{Flight, Kind, Retry, RoundRole, Subscription};
 use crate::pacing::RoundPacing;
 use crate::replies::{Outcome, Positions};
@@ -23,11 +26,10 @@ use crate::transport::{PushListener, Transport};
 use crate::view::Views;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kvorum_cluster::{PartId, PartName, ShardId};
+use kvorum_cluster::{Feature, FeatureLevel, PartId, PartName, ShardId};
 use kvorum_keyspace::{Args, argv};
 use state::Shared;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 
 /// The links of one thread or user. They start on demand, on the caller's runtime, and end with the last
@@ -36,7 +38,6 @@ use tokio::sync::oneshot;
 pub struct Router(Arc<Owner>);
 
 struct Owner {
-    id: u64,
     shared: Arc<Shared>,
     script_routes: Arc<ScriptRoutes>,
     pacing: Arc<RoundPacing>,
@@ -62,15 +63,13 @@ impl Router {
         stats: Arc<LinkStats>,
         stalls: Arc<StallGuard>,
     ) -> Router {
-        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
-        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let shared = Arc::new(Shared::new(transport, views, stats, stalls));
-        Router(Arc::new(Owner { id, shared, script_routes: Arc::default(), pacing: Arc::default() }))
+        Router(Arc::new(Owner { shared, script_routes: Arc::default(), pacing: Arc::default() }))
     }
 
     /// Distinguishes the routers of a process.
     pub fn id(&self) -> u64 {
-        self.0.id
+        self.0.shared.id
     }
 
     /// A meter for a reply that is merged from those of several shards.
@@ -166,6 +165,43 @@ impl Router {
         }
     }
 
+    /// Sends a batch that runs only after all commands of an unanswered one for the same shard. Otherwise it gets
+    /// [`Outcome::Reroute`]. Replies that the log does not hold count only if `previous` is answered in full, without
+    /// having been sent again. Writes may follow only a batch that ends with a write.
+    pub fn send_after(&self, previous: &PendingBatch, mut batch: ShardBatch) -> PendingBatch {
+        let shared = &self.0.shared;
+        let mut state = shared.current();
+        let found = previous.place_in(self.id()).zip(state.routes.clone());
+        let Some(((shard, after), routes)) =
+            found.filter(|((shard, _), _)| !state.could_overtake(*shard, &batch))
+        else {
+            return PendingBatch::ready(batch, Outcome::Reroute);
+        };
+        let applies_deadlines = state.applies_deadlines();
+        let Some(entry) = state.links.get_mut(&shard) else {
+            return PendingBatch::ready(batch, Outcome::Reroute);
+        };
+        batch.options.deadline.take_if(|_| !applies_deadlines);
+        let kind = if batch.has_writes() { Kind::Write } else { Kind::Read };
+        let (flight, outcome) = self.flight(batch, kind, &routes);
+        let place = entry.link.submit_after(after, flight, &routes);
+        entry.wake();
+        PendingBatch::waiting(self.clone(), shard, place, outcome)
+    }
+
+    fn flight(
+        &self,
+        batch: ShardBatch,
+        kind: Kind,
+        routes: &Routes,
+    ) -> (Flight, oneshot::Receiver<(ShardBatch, Outcome)>) {
+        let cache = self.cache().filter(|_| kind == Kind::Read && routes.level.supports(Feature::NearCache));
+        let cache_mark = cache.filter(|cache| cache.covers_any(&batch)).map(NearCache::mark);
+        let (mut flight, outcome) = Flight::new(batch, kind);
+        flight.cache_mark = cache_mark;
+        (flight, outcome)
+    }
+
     /// Runs one server command on the leader's data port, as the caller's user.
     pub fn call(
         &self,
@@ -203,7 +239,7 @@ impl Router {
         let Some(entry) = state.start(shard, shared) else {
             return PendingBatch::ready(batch, Outcome::Reroute);
         };
-        let (mut flight, outcome) = Flight::new(batch, kind);
+        let (mut flight, outcome) = self.flight(batch, kind, &routes);
         flight.round = role.map(Box::new);
         let place = entry.link.submit(flight, &routes);
         entry.wake();
@@ -212,10 +248,11 @@ impl Router {
 
     /// Replaces the subscription at once. While there is one, the router keeps a session with every shard, and
     /// sends the request ahead of each session's batches. The future resolves when each leader has acknowledged
-    /// it, or has been unreachable for the hold time.
+    /// it, or has been unreachable for the hold time. It must include the keys of the router's [cache](Self::cache).
     pub fn subscribe(&self, subscription: Option<(Bytes, Arc<dyn PushListener>)>) -> BoxFuture<'static, ()> {
         let shared = Arc::clone(&self.0.shared);
         let (request, listener) = subscription.unzip();
+        let request = request.or_else(|| shared.cache.get().map(|feed| feed.request.clone()));
         let mut state = shared.current();
         if request.is_some() {
             state.start_all(&shared);

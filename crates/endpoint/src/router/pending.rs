@@ -42,6 +42,12 @@ impl PendingBatch {
         PendingBatch { ready: None, waiting: Some(Waiting { router, shard, place, outcome }) }
     }
 
+    /// Its shard and its place in the link, while a router with this ID has it.
+    pub(super) fn place_in(&self, router: u64) -> Option<(ShardId, (u32, u64))> {
+        let waiting = self.waiting.as_ref().filter(|waiting| waiting.router.id() == router)?;
+        Some((waiting.shard, waiting.place?))
+    }
+
     /// Ends the wait of a blocked command. The outcome is [`Outcome::Cancelled`] unless the command was served
     /// first. A server command gives the reply of a timeout, and a long read an error.
     pub fn cancel(&self) {

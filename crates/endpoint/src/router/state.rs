@@ -2,6 +2,7 @@
 
 use super::task;
 use crate::ShardBatch;
+use crate::cache::CacheFeed;
 use crate::link::{ShardLink, Subscription};
 use crate::replies::Outcome;
 use crate::routes::Routes;
@@ -12,12 +13,16 @@ use crate::view::{ClusterView, Views};
 use kvorum_cluster::{ShardId, SlotSet};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub(super) struct Shared {
+    /// Distinguishes the routers of a process.
+    pub(super) id: u64,
+    pub(super) cache: OnceLock<CacheFeed>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) stats: Arc<LinkStats>,
     pub(super) stalls: Arc<StallGuard>,
@@ -71,7 +76,17 @@ impl Shared {
             has_unfenced_writes: false,
             is_closed: false,
         };
-        Shared { transport, stats, stalls, state: Mutex::new(state), subscribed: Notify::new() }
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        Shared {
+            id,
+            cache: OnceLock::new(),
+            transport,
+            stats,
+            stalls,
+            state: Mutex::new(state),
+            subscribed: Notify::new(),
+        }
     }
 
     /// Locks the state, and applies the latest view.
@@ -147,6 +162,8 @@ impl State {
                     self.subscription.clone(),
                     Arc::clone(&shared.stats),
                     Arc::clone(&shared.stalls),
+                    shared.transport.server(),
+                    shared.cache.get().map(|feed| Arc::clone(&feed.cache)),
                 ),
                 waker: None,
             }

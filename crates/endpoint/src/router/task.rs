@@ -1,6 +1,8 @@
 //! The task of one link: connects, reads, writes and keeps time for its state machine.
 
 use super::state::{Shared, State};
+use super::witnesses::WitnessConnections;
+use crate::cache::Source;
 use crate::link::{Event, ShardLink};
 use crate::stalls::ClientGeneration;
 use crate::stats::{LinkStats, increment};
@@ -19,7 +21,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tracing::debug;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for telling the leader that the session is no longer needed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -31,6 +33,7 @@ pub(super) async fn run(shared: Arc<Shared>, shard: ShardId, mut views: Views) {
         shard,
         connection: None,
         io: Io::Down,
+        witnesses: WitnessConnections::default(),
         timer: Box::pin(sleep(Duration::ZERO)),
         has_yielded: false,
         inputs: Vec::new(),
@@ -60,6 +63,7 @@ struct Task {
     /// The ID of the connection in `io`.
     connection: Option<u64>,
     io: Io,
+    witnesses: WitnessConnections,
     timer: Pin<Box<Sleep>>,
     has_yielded: bool,
     inputs: Vec<Input>,
@@ -100,7 +104,7 @@ impl Task {
         if let Err(error) = self.receive(cx) {
             self.fail(Input::Failed(error));
         }
-        let mut has_more = !self.inputs.is_empty();
+        let mut has_more = self.witnesses.receive(cx) || !self.inputs.is_empty();
         let shared = Arc::clone(&self.shared);
         let mut state = shared.current();
         let deadline = self.advance(&mut state);
@@ -125,7 +129,9 @@ impl Task {
             && !self.has_yielded
         {
             socket.refill(&mut link.out);
+            link.ask_witnesses();
         }
+        has_more |= self.witnesses.follow(link, &shared.transport, self.shard);
         let has_queued = !link.out.is_empty();
         drop(state);
 
@@ -137,6 +143,7 @@ impl Task {
                 Poll::Pending => {}
             }
         }
+        has_more |= self.witnesses.send(cx);
         if let Some(deadline) = deadline {
             if deadline != self.timer.deadline() {
                 self.timer.as_mut().reset(deadline);
@@ -194,6 +201,7 @@ impl Task {
     fn advance(&mut self, state: &mut State) -> Option<Instant> {
         let now = Instant::now();
         let link = &mut state.links.get_mut(&self.shard)?.link;
+        self.witnesses.inform(link, now);
         for input in self.inputs.drain(..) {
             if link.connection().map(|(id, _)| id) != self.connection {
                 break;
@@ -216,10 +224,24 @@ impl Task {
     }
 
     fn deliver(&mut self, listener: Option<&dyn PushListener>) {
+        let feed = self.shared.cache.get();
+        let source = Source { router: self.shared.id, shard: self.shard };
         for event in self.events.drain(..) {
+            match (&event, feed) {
+                (Event::Push(payload), Some(feed)) => (feed.apply)(&feed.cache, payload),
+                (Event::PushesLost, Some(feed)) => feed.cache.distrust(source),
+                (Event::Settled(mark), Some(feed)) => feed.cache.trust(source, *mark),
+                _ => {}
+            }
             match (event, listener) {
                 (Event::Done(flight, outcome), _) => {
-                    if let Some(unwanted) = flight.deliver(outcome) {
+                    let mark = flight.cache_mark;
+                    let unwanted = flight.deliver(outcome, |batch, outcome| {
+                        if let Some(feed) = feed {
+                            feed.cache.observe(source, mark, batch, outcome);
+                        }
+                    });
+                    if let Some(unwanted) = unwanted {
                         self.shared.discard(unwanted);
                     }
                 }
@@ -227,7 +249,7 @@ impl Task {
                 (Event::Subscribed, _) => self.shared.subscribed.notify_waiters(),
                 (Event::Push(payload), Some(listener)) => listener.push(&payload),
                 (Event::PushesLost, Some(listener)) => listener.lost(),
-                (_, None) => {}
+                (Event::Settled(_), _) | (_, None) => {}
             }
         }
     }

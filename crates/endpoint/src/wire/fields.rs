@@ -1,7 +1,7 @@
 //! The fields of link messages. Numbers are unsigned LEB128, and strings follow their length.
 
 use super::{LinkError, Tag};
-use kvorum_cluster::{SESSION_LANES, SessionKey};
+use kvorum_cluster::{Ballot, Mandate, ReplicaId, SESSION_LANES, SessionKey};
 use kvorum_keyspace::argv::{put_varint, take_varint};
 
 /// Appends fields to a message.
@@ -28,6 +28,15 @@ impl Encoder<'_> {
 
     pub(super) fn key(&mut self, key: SessionKey) -> &mut Self {
         self.number(key.id).bytes(key.token.to_le_bytes())
+    }
+
+    pub(super) fn ballot(&mut self, ballot: Ballot) -> &mut Self {
+        self.number(ballot.group).number(ballot.term).number(ballot.leader.0).number(ballot.election)
+    }
+
+    pub(super) fn mandate(&mut self, mandate: &Mandate) -> &mut Self {
+        let witnesses = mandate.witnesses.iter().map(|witness| witness.0);
+        self.ballot(mandate.ballot).list(witnesses, Encoder::number).size(mandate.needed)
     }
 
     /// A count and the items. An optional field is a list of at most one item.
@@ -68,7 +77,7 @@ impl<'a> Decoder<'a> {
 
     pub(super) fn tag(&mut self) -> Result<Tag, LinkError> {
         let tag = Tag { lane: self.number()?, number: self.number()? };
-        let is_valid = tag.lane < SESSION_LANES && tag.number > 0;
+        let is_valid = tag.lane < SESSION_LANES && (1..1 << 63).contains(&tag.number);
         if is_valid { Ok(tag) } else { Err(LinkError::Invalid("lane or batch number")) }
     }
 
@@ -76,6 +85,24 @@ impl<'a> Decoder<'a> {
         let id = self.number()?;
         let token = self.bytes()?.try_into().map_err(|_| LinkError::Invalid("session token"))?;
         Ok(SessionKey { id, token: u128::from_le_bytes(token) })
+    }
+
+    pub(super) fn replica(&mut self) -> Result<ReplicaId, LinkError> {
+        self.number().map(ReplicaId)
+    }
+
+    pub(super) fn ballot(&mut self) -> Result<Ballot, LinkError> {
+        Ok(Ballot {
+            group: self.number()?,
+            term: self.number()?,
+            leader: self.replica()?,
+            election: self.number()?,
+        })
+    }
+
+    pub(super) fn mandate(&mut self) -> Result<Mandate, LinkError> {
+        let ballot = self.ballot()?;
+        Ok(Mandate { ballot, witnesses: self.list(self.0.len(), Decoder::replica)?, needed: self.number()? })
     }
 
     pub(super) fn optional<T>(

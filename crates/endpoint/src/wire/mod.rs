@@ -18,6 +18,9 @@ pub use socket::{ByteStream, LinkSocket, LinkStream};
 /// The version of the protocol: the argument of `KVORUM LINK`.
 pub const LINK_VERSION: u32 = 1;
 
+/// A batch can follow only one in a lane below this, which bounds what a leader remembers.
+pub const CHAINED_LANES: u32 = 1024;
+
 /// Identifies one transmission of a batch. Numbers start at 1, and a link never repeats one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Tag {

@@ -23,11 +23,15 @@ const SHARD_BATCH: u8 = 8;
 const CLUSTER_BATCH: u8 = 9;
 const STANDALONE_BATCH: u8 = 10;
 const HEARTBEAT: u8 = 11;
-/// These three are from level 5.
+/// The following ones are from level 5.
 const ORDERED_BATCH: u8 = 12;
 const DECIDE: u8 = 13;
 const DISCARD: u8 = 14;
-const BATCHES: [u8; 5] = [BATCH, SHARD_BATCH, CLUSTER_BATCH, STANDALONE_BATCH, ORDERED_BATCH];
+const QUALIFIED_BATCH: u8 = 15;
+const ASK_VOTE: u8 = 16;
+const BARRIER: u8 = 17;
+const BATCHES: [u8; 6] =
+    [BATCH, SHARD_BATCH, CLUSTER_BATCH, STANDALONE_BATCH, ORDERED_BATCH, QUALIFIED_BATCH];
 
 /// The scopes of an `ORDERED_BATCH`, by their numbers.
 const ORDERED_SCOPES: [Scope; 3] = [Scope::Slot, Scope::Shard { reports_quiet: false }, Scope::Declared];
@@ -63,6 +67,10 @@ pub enum Request<'a> {
     Heartbeat,
     /// Replaces or ends the link's subscription to pushes. The acknowledgement repeats the number.
     Subscribe(u64, Option<&'a [u8]>),
+    /// Asks any replica whom it follows. The answer repeats the number.
+    AskVote(u64),
+    /// Asks for the pushes of all writes that are acknowledged by now. The answer follows them, and repeats the number.
+    Barrier(u64),
 }
 
 /// A batch as it travels. See [`BatchOptions`] and [`Caller`](crate::Caller).
@@ -80,6 +88,12 @@ pub struct BatchRequest<'a> {
     pub part: Option<PartOptions>,
     /// The replies need the last change of the keys.
     pub reports_last_change: bool,
+    /// It runs only if this batch of the same session has run with all its commands.
+    pub follows: Option<Tag>,
+    /// The router asks the followers who leads, so the leader may read without asking them.
+    pub is_witnessed: bool,
+    /// The replies need the lifetimes of their keys.
+    pub reports_lifetimes: bool,
     /// The batch is one server command.
     pub is_call: bool,
     /// The encoding of the replies.
@@ -129,6 +143,8 @@ impl<'a> Request<'a> {
                     })
                 }
                 Request::Discard(tag) => out.number(DISCARD).tag(*tag),
+                Request::AskVote(number) => out.number(ASK_VOTE).number(*number),
+                Request::Barrier(number) => out.number(BARRIER).number(*number),
                 Request::Ping => out.number(PING),
                 Request::Heartbeat => out.number(HEARTBEAT),
                 Request::Subscribe(number, request) => {
@@ -151,6 +167,7 @@ impl<'a> Request<'a> {
             kind @ (BATCH | SHARD_BATCH | CLUSTER_BATCH | STANDALONE_BATCH | ORDERED_BATCH) => {
                 Request::Batch(BatchRequest::decode(kind, &mut fields, &frame.bytes)?)
             }
+            QUALIFIED_BATCH => Request::Batch(BatchRequest::decode_qualified(&mut fields, &frame.bytes)?),
             OPEN => {
                 let previous = fields.optional(Decoder::key)?;
                 let unanswered: Vec<Tag> = fields.list(SESSION_LANES as usize, Decoder::tag)?;
@@ -170,6 +187,8 @@ impl<'a> Request<'a> {
                 Request::Decide(fields.tag()?, fields.list(SLOTS.into(), part)?)
             }
             DISCARD => Request::Discard(fields.tag()?),
+            ASK_VOTE => Request::AskVote(fields.number()?),
+            BARRIER => Request::Barrier(fields.number()?),
             PING => Request::Ping,
             HEARTBEAT => Request::Heartbeat,
             SUBSCRIBE => Request::Subscribe(fields.number()?, fields.optional(Decoder::bytes)?),
@@ -201,6 +220,10 @@ impl<'a> BatchRequest<'a> {
     }
 
     fn encode<'b, 'c>(&self, out: &'b mut Encoder<'c>) -> &'b mut Encoder<'c> {
+        if self.follows.is_some() || self.is_witnessed || self.reports_lifetimes {
+            out.number(QUALIFIED_BATCH).tag(self.tag).list(self.follows.into_iter(), Encoder::tag);
+            out.number(self.is_witnessed).number(self.reports_lifetimes);
+        }
         let is_ordered = self.part.is_some() || self.reports_last_change;
         match &self.scope {
             Scope::Declared => self.encode_ordered(out),
@@ -233,6 +256,25 @@ impl<'a> BatchRequest<'a> {
         })
     }
 
+    /// The qualifications precede a whole message of another kind.
+    fn decode_qualified(fields: &mut Decoder<'a>, message: &Bytes) -> Result<BatchRequest<'a>, LinkError> {
+        let tag = fields.tag()?;
+        let follows = fields.optional(Decoder::tag)?;
+        let is_witnessed = fields.flag()?;
+        let reports_lifetimes = fields.flag()?;
+        let kind = fields.number()?;
+        if kind == QUALIFIED_BATCH || !BATCHES.contains(&kind) {
+            return Err(LinkError::Invalid("message kind"));
+        }
+        Ok(BatchRequest {
+            tag,
+            follows,
+            is_witnessed,
+            reports_lifetimes,
+            ..BatchRequest::decode(kind, fields, message)?
+        })
+    }
+
     fn decode(kind: u8, fields: &mut Decoder<'a>, message: &Bytes) -> Result<BatchRequest<'a>, LinkError> {
         Ok(BatchRequest {
             tag: fields.tag()?,
@@ -250,6 +292,9 @@ impl<'a> BatchRequest<'a> {
             reports_last_change: kind == ORDERED_BATCH && fields.flag()?,
             part: if kind == ORDERED_BATCH { fields.optional(decode_part)? } else { None },
             is_standalone: kind == STANDALONE_BATCH,
+            follows: None,
+            is_witnessed: false,
+            reports_lifetimes: false,
             session: fields.number()?,
             is_call: fields.flag()?,
             protocol: if fields.flag()? { Protocol::Resp3 } else { Protocol::Resp2 },

@@ -2,9 +2,10 @@
 
 use super::fields::{Decoder, Encoder};
 use super::{Frame, FrameWriter, LinkError, Tag};
-use crate::replies::{Message, Outcome, Replies};
+use crate::batch::MAX_BATCH_COMMANDS;
+use crate::replies::{Message, Outcome, Provisos, Replies};
 use bytes::Bytes;
-use kvorum_cluster::{PartId, SessionKey, ShardPosition, SlotSet};
+use kvorum_cluster::{Ballot, Mandate, PartId, ReplicaId, SessionKey, ShardPosition, SlotSet};
 use kvorum_keyspace::{ChangePoint, Watched};
 
 const REPLY: u8 = 1;
@@ -19,6 +20,9 @@ const ALIVE: u8 = 9;
 const OPENED_AT: u8 = 10;
 const PREPARED: u8 = 11;
 const POSITION: u8 = 12;
+const VOTE: u8 = 13;
+const MANDATE: u8 = 14;
+const SETTLED: u8 = 15;
 
 const REPLIES: u8 = 0;
 const NOT_RUN: u8 = 1;
@@ -32,6 +36,8 @@ const NEEDS_COORDINATOR: u8 = 8;
 const QUIET_REPLIES: u8 = 9;
 const CHECKED_REPLIES: u8 = 10;
 const REPLIES_WITH_OFFSETS: u8 = 11;
+/// Precedes one of the other statuses with replies.
+const PROVISOS: u8 = 12;
 
 /// A message from a leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,6 +66,12 @@ pub enum Response {
     Prepared(Tag, PartId),
     /// How far the replica has come. Sent before replies, once the link has asked for a last change.
     Position(ShardPosition),
+    /// The answer to the `AskVote` with this number: the replica, and the ballot of its leader if it has one.
+    Vote(u64, Option<(ReplicaId, Ballot)>),
+    /// The leader accepts witnessed reads. It follows `Opened` and `Alive` on a link with heartbeats.
+    Mandate(Mandate),
+    /// The answer to the `Barrier` with this number, and whether all pushes have preceded it.
+    Settled(u64, bool),
 }
 
 /// A leader's reading of its shard's clock.
@@ -107,6 +119,12 @@ impl Response {
                     id.put(out.number(PREPARED).tag(*tag).0);
                     out
                 }
+                Response::Vote(number, vote) => out
+                    .number(VOTE)
+                    .number(*number)
+                    .list(vote.iter(), |out, (replica, ballot)| out.number(replica.0).ballot(*ballot)),
+                Response::Mandate(mandate) => out.number(MANDATE).mandate(mandate),
+                Response::Settled(number, has_all) => out.number(SETTLED).number(*number).number(*has_all),
                 Response::Position(position) => encode_position(out.number(POSITION), position),
             };
         });
@@ -136,6 +154,11 @@ impl Response {
                 fields.tag()?,
                 PartId::take(&mut fields.0).ok_or(LinkError::Invalid("part"))?,
             ),
+            VOTE => {
+                Response::Vote(fields.number()?, fields.optional(|it| Ok((it.replica()?, it.ballot()?)))?)
+            }
+            MANDATE => Response::Mandate(fields.mandate()?),
+            SETTLED => Response::Settled(fields.number()?, fields.flag()?),
             POSITION => Response::Position(decode_position(&mut fields)?),
             _ => return Err(LinkError::Invalid("message kind")),
         };
@@ -157,6 +180,14 @@ impl Status {
     fn encode<'a, 'b>(&self, out: &'a mut Encoder<'b>) -> &'a mut Encoder<'b> {
         match self {
             Status::Done(Outcome::Replies(replies)) => {
+                if let Some(provisos) = &replies.provisos {
+                    out.number(PROVISOS)
+                        .number(provisos.is_unlogged)
+                        .list(provisos.mandate.iter(), Encoder::mandate);
+                    out.list(provisos.lifetimes_ms.iter(), |out, ms| {
+                        out.list(ms.iter().copied(), Encoder::number)
+                    });
+                }
                 let offsets = replies.messages.iter().map(|message| message.reply_offset);
                 match (&replies.last_change, replies.quiet_us) {
                     (Some(position), _) => encode_position(out.number(CHECKED_REPLIES), position),
@@ -187,7 +218,25 @@ impl Status {
     }
 
     fn decode(fields: &mut Decoder<'_>, message: &Bytes) -> Result<Status, LinkError> {
-        Ok(Status::Done(match fields.number()? {
+        let kind = fields.number()?;
+        if kind != PROVISOS {
+            return Status::decode_kind(kind, fields, message);
+        }
+        let provisos = Some(Box::new(Provisos {
+            is_unlogged: fields.flag()?,
+            mandate: fields.optional(Decoder::mandate)?,
+            lifetimes_ms: fields.list(MAX_BATCH_COMMANDS, |it| it.optional(Decoder::number::<u64>))?,
+        }));
+        match Status::decode_kind(fields.number()?, fields, message)? {
+            Status::Done(Outcome::Replies(replies)) => {
+                Ok(Status::Done(Outcome::Replies(Replies { provisos, ..replies })))
+            }
+            _ => Err(LinkError::Invalid("reply status")),
+        }
+    }
+
+    fn decode_kind(kind: u8, fields: &mut Decoder<'_>, message: &Bytes) -> Result<Status, LinkError> {
+        Ok(Status::Done(match kind {
             REPLIES => Outcome::Replies(decode_replies(fields, message)?),
             NOT_RUN => return Ok(Status::NotRun),
             IN_DOUBT => return Ok(Status::InDoubt),
@@ -249,6 +298,7 @@ fn decode_replies(fields: &mut Decoder<'_>, message: &Bytes) -> Result<Replies, 
         encoded: message.slice_ref(fields.rest()),
         quiet_us: 0,
         last_change: None,
+        provisos: None,
     };
     let is_valid =
         replies.errors.iter().all(|&(index, offset)| index < count && offset < replies.encoded.len());

@@ -3,11 +3,11 @@
 use super::*;
 use crate::{Message, Outcome, Replies, Scope, SizeLimit};
 use bytes::Bytes;
-use kvorum_cluster::{SessionKey, ShardId, SplitMix64};
+use kvorum_cluster::{Ballot, Mandate, ReplicaId, SessionKey, ShardId, SplitMix64};
 use kvorum_keyspace::{Seen, Slot, Watched};
 use kvorum_resp::Protocol;
 
-const TAG: Tag = Tag { lane: 300, number: u64::MAX };
+const TAG: Tag = Tag { lane: 300, number: u64::MAX >> 1 };
 const KEY: SessionKey = SessionKey { id: 7, token: u128::MAX - 1 };
 
 fn requests() -> Vec<Request<'static>> {
@@ -37,6 +37,10 @@ fn requests() -> Vec<Request<'static>> {
             }),
             ..batch.clone()
         }),
+        Request::Batch(BatchRequest { follows: Some(TAG), scope: Scope::Declared, ..batch.clone() }),
+        Request::Batch(BatchRequest { is_witnessed: true, reports_lifetimes: true, ..batch.clone() }),
+        Request::AskVote(300),
+        Request::Barrier(4),
         Request::Discard(batch.tag),
         Request::Batch(BatchRequest {
             scope: Scope::Cluster { watched_on: watched_on.into() },
@@ -69,8 +73,17 @@ fn reply(lane: u32, bytes: usize) -> Response {
         }],
         quiet_us: u64::from(lane % 2) << 40,
         last_change: (lane % 4 == 2).then(Box::default),
+        provisos: (lane % 3 == 2).then(|| {
+            let lifetimes_ms = vec![None, Some(300)];
+            Box::new(crate::Provisos { is_unlogged: true, mandate: Some(mandate()), lifetimes_ms })
+        }),
     };
     Response::Reply(Tag { lane, ..TAG }, Status::Done(Outcome::Replies(replies)))
+}
+
+fn mandate() -> Mandate {
+    let ballot = Ballot { group: 2, term: 300, leader: ReplicaId(7), election: u64::MAX };
+    Mandate { ballot, witnesses: vec![ReplicaId(8), ReplicaId(900)], needed: 1 }
 }
 
 fn responses() -> Vec<Response> {
@@ -94,6 +107,10 @@ fn responses() -> Vec<Response> {
         Response::OpenedAt(ShardClock { term: 300, time_ms: 1 }),
         Response::Busy(Some("BUSY".into())),
         Response::Pong,
+        Response::Vote(9, None),
+        Response::Vote(300, Some((ReplicaId(8), mandate().ballot))),
+        Response::Mandate(mandate()),
+        Response::Settled(4, true),
         Response::Subscribed(3),
         Response::Push("keys".into()),
     ];
@@ -263,6 +280,7 @@ fn errors_name_what_is_malformed() {
         (b"$1\r\n\x63\r\n", "message kind"),
         (b"$2\r\n\x06\x06\r\n", "message length"),
         (b"$3\r\n\x04\0\0\r\n", "batch number"),
+        (b"$12\r\n\x04\0\x80\x80\x80\x80\x80\x80\x80\x80\x80\x01\r\n", "batch number"),
         (b"$8\r\n\x09\0\x01\x01\x80\x80\x01\0\r\n", "slot"),
         (b"$6\r\n\x09\0\x01\x81\x80\x01\r\n", "list length"),
         (&repeated, "lane order"),

@@ -2,10 +2,11 @@
 
 use super::origin::{Origin, usual_bytes};
 use super::part::Prepare;
+use super::turns::RunningTurn;
 use super::validate::{Checked, Rejection, Validator};
 use super::{Link, call, cross_slot, part};
 use crate::executor::submission::{Coordinated, InLinkTask};
-use kvorum_cluster::Mode;
+use kvorum_cluster::{Mandate, Mode};
 use kvorum_connection::acl::User;
 use kvorum_connection::client::auth::blocked::PermissionWatch;
 use kvorum_connection::client::tracking::TrackingFeed;
@@ -17,11 +18,11 @@ use kvorum_connection::port::outcome::BatchOutcome;
 use kvorum_connection::stats::Tally;
 use kvorum_endpoint::round::CROSS_SLOT;
 use kvorum_endpoint::wire::{BatchRequest, Frame, PART_BYTES, Request, Status};
-use kvorum_endpoint::{Outcome, Scope};
+use kvorum_endpoint::{Outcome, Replies, Scope};
 use kvorum_keyspace::command::{routed, transaction};
-use kvorum_keyspace::{Command, DATABASES, Error, Keyspace, ScriptSlots, Sink, argv};
+use kvorum_keyspace::{ArgVec, Command, DATABASES, Error, Keyspace, ScriptSlots, Sink, argv};
 use kvorum_node::{Shard, ShardSession};
-use kvorum_replica::{Batch, Served, Waiter};
+use kvorum_replica::{Batch, Served, Stage, Turn, Waiter};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -42,10 +43,16 @@ pub(super) struct Job<'a> {
     shard: &'a Shard,
     /// Weak, because the session closes when the handler drops it.
     pub(super) session: Weak<ShardSession>,
+    turn: Option<&'a Turn>,
 }
 
 /// Runs the batch in a frame.
-pub(super) async fn run(link: Arc<Link>, session: Weak<ShardSession>, frame: Frame) -> Status {
+pub(super) async fn run(
+    link: Arc<Link>,
+    session: Weak<ShardSession>,
+    frame: Frame,
+    running: Option<RunningTurn>,
+) -> Status {
     let Ok(Request::Batch(request)) = Request::decode(&frame) else {
         return Status::NotRun;
     };
@@ -56,14 +63,22 @@ pub(super) async fn run(link: Arc<Link>, session: Weak<ShardSession>, frame: Fra
         }
         scope = &Scope::Slot;
     }
-    let job = Job { link: &link, request: &request, scope, shard: &link.shard, session };
+    let turn = running.as_ref().map(|running| &running.turn);
+    if turn.is_some_and(|turn| turn.previous_stage() == Stage::Failed) {
+        return Status::NotRun;
+    }
+    let job = Job { link: &link, request: &request, scope, shard: &link.shard, session, turn };
     if request.databases.iter().any(|db| (link.databases()..DATABASES).contains(db))
         && let Err(stop) = Box::pin(job.await_databases()).await
     {
         return stop.into();
     }
     let ended = if request.is_call { Box::pin(call::run(&job)).await } else { job.run().await };
-    ended.map_or_else(Status::from, Status::Done)
+    let mut status = ended.map_or_else(Status::from, Status::Done);
+    if let Some(running) = running {
+        running.end(&mut status);
+    }
+    status
 }
 
 /// Why a batch has no replies.
@@ -100,6 +115,7 @@ impl<'a> Job<'a> {
                 return Err(part::DECLINE);
             }
             if batch.is_empty() {
+                self.await_previous(Stage::Read).await?;
                 let mut outcome = self.reject(&origin, rejections);
                 // A rejection does not depend on any key.
                 self.report_last_change(&commands, &mut outcome);
@@ -116,6 +132,7 @@ impl<'a> Job<'a> {
             origin.feed = self.tracking_feed(&origin);
             // Other batches wait with their sink, whose room no meter would count.
             let is_read = batch.writes() == 0 && !self.scope.is_cluster() && self.request.part.is_none();
+            let mandate = self.take_turn(&mut batch, is_read).await?;
             let reply_bytes = if is_read { self.link.read_reply_bytes.load(Ordering::Relaxed) } else { 0 };
             let mut out = self.sink_for(&origin, reply_bytes.saturating_mul(batch.len()));
             if batch.writes() > 0 {
@@ -157,6 +174,7 @@ impl<'a> Job<'a> {
                             self.report_quiet(&commands, &mut outcome);
                         }
                         self.report_last_change(&commands, &mut outcome);
+                        self.report_provisos(&commands, mandate, &mut outcome);
                         return Ok(outcome);
                     };
                     return Box::pin(self.finish_blocked(&origin, &commands, waiter, out)).await;
@@ -171,6 +189,56 @@ impl<'a> Job<'a> {
         }
     }
 
+    /// Waits until the batch may be handed to the shard. Returns the mandate if witnesses are to confirm its reads.
+    async fn take_turn(&self, batch: &mut Batch, is_read: bool) -> Result<Option<Mandate>, Stop> {
+        let mandate = if is_read && self.request.is_witnessed { self.shard.mandate() } else { None };
+        if mandate.is_some() {
+            batch.set_witnessed();
+        }
+        let Some(turn) = self.turn else { return Ok(mandate) };
+        batch.set_turn(turn.clone());
+        if !batch.is_due() {
+            let least = match (is_read, &mandate) {
+                // It asks the majority first, and waits then.
+                (true, None) => Stage::Arrived,
+                (false, _) if !self.shard.attempts_scripts(batch) => Stage::Queued,
+                _ => Stage::Read,
+            };
+            self.await_previous(least).await?;
+        }
+        Ok(mandate)
+    }
+
+    async fn await_previous(&self, least: Stage) -> Result<(), Stop> {
+        match self.turn {
+            Some(turn) if turn.await_previous(least).await == Stage::Failed => Err(Stop::NotRun),
+            _ => Ok(()),
+        }
+    }
+
+    fn report_provisos(&self, commands: &CommandRuns, mandate: Option<Mandate>, outcome: &mut Outcome) {
+        let Outcome::Replies(replies) = outcome else { return };
+        if mandate.is_some() {
+            replies.provisos.get_or_insert_default().mandate = mandate;
+        }
+        if self.request.reports_lifetimes {
+            let lifetimes_ms = self.shard.lifetimes_ms(self.answered(commands, replies));
+            replies.provisos.get_or_insert_default().lifetimes_ms = lifetimes_ms.unwrap_or_default();
+        }
+    }
+
+    /// The commands that have replies, with their databases and arguments.
+    fn answered(
+        &self,
+        commands: &CommandRuns,
+        replies: &Replies,
+    ) -> impl Iterator<Item = (&'static Command, u16, ArgVec<'a>)> {
+        let mut packed = &self.request.packed[..];
+        let rows = commands.runs().flat_map(|(command, times)| std::iter::repeat_n(command, times));
+        let answered = rows.zip(&self.request.databases).take(replies.count);
+        answered.map_while(move |(command, db)| Some((command, *db, argv::unpack(&mut packed).ok()?)))
+    }
+
     fn report_quiet(&self, commands: &CommandRuns, outcome: &mut Outcome) {
         if let Outcome::Replies(replies) = outcome {
             let slots = cross_slot::read_slots(commands, &self.request.packed);
@@ -182,12 +250,7 @@ impl<'a> Job<'a> {
         if let Outcome::Replies(replies) = outcome
             && self.request.reports_last_change
         {
-            let mut packed = &self.request.packed[..];
-            let rows = commands.runs().flat_map(|(command, times)| std::iter::repeat_n(command, times));
-            let answered = rows.zip(&self.request.databases).take(replies.count);
-            let reads =
-                answered.map_while(|(command, db)| Some((command, *db, argv::unpack(&mut packed).ok()?)));
-            replies.last_change = self.shard.last_change(reads).map(Box::new);
+            replies.last_change = self.shard.last_change(self.answered(commands, replies)).map(Box::new);
         }
     }
 

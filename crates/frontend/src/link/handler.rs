@@ -1,12 +1,14 @@
 //! The task of one link: reads requests, starts their batches, and writes the responses as they become ready.
 
+use super::barrier::Barriers;
 use super::session::LinkSession;
+use super::turns::Turns;
 use super::validate::request_limit;
 use super::{Link, batch};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
-use kvorum_cluster::{PartId, PartName, ShardPosition};
+use kvorum_cluster::{Feature, FeatureLevel, PartId, PartName, ShardPosition};
 use kvorum_connection::limits::allowance::Charge;
 use kvorum_connection::port::in_flight::Cancellation;
 use kvorum_connection::stats::clock;
@@ -73,6 +75,8 @@ struct Handler {
     socket: LinkSocket,
     out: FrameWriter,
     session: LinkSession,
+    turns: Turns,
+    barriers: Barriers,
     running: FuturesUnordered<BoxFuture<'static, Finished>>,
     running_bytes: usize,
     /// The number of running batches that arrived in parts.
@@ -85,6 +89,8 @@ struct Handler {
     memory: Charge,
     /// Yields when the tracking feed has a push.
     pushes: Option<BoxStream<'static, ()>>,
+    /// The router has subscribed to pushes that its user may not have.
+    is_subscription_denied: bool,
     stall_timer: Option<Pin<Box<Sleep>>>,
     drain_timer: Option<Pin<Box<Sleep>>>,
     silence_timer: Option<Pin<Box<Sleep>>>,
@@ -117,6 +123,8 @@ impl Handler {
             socket: LinkSocket::new(stream, FrameReader::new(move || allowance.meter())),
             out: FrameWriter::default(),
             session: LinkSession::default(),
+            turns: Turns::default(),
+            barriers: Barriers::default(),
             running: FuturesUnordered::new(),
             running_bytes: 0,
             running_large: 0,
@@ -125,6 +133,7 @@ impl Handler {
             has_parts: false,
             memory,
             pushes: None,
+            is_subscription_denied: false,
             stall_timer: None,
             drain_timer: None,
             silence_timer: None,
@@ -147,6 +156,11 @@ impl Handler {
         self.check_silence(cx)?;
         self.session.poll(cx, &self.link, &mut self.out);
         self.push(cx);
+        if let Some((number, has_all)) = self.barriers.poll(cx, &self.link) {
+            self.push_changes();
+            Response::Settled(number, has_all && self.session.is_open() && self.pushes.is_some())
+                .encode(&mut self.out);
+        }
         if self.link.open.is_draining() {
             self.session.close(&mut self.out);
             if self.running.is_empty() || expires(&mut self.drain_timer, CLOSE_TIMEOUT, cx) {
@@ -257,6 +271,17 @@ impl Handler {
                 self.collect(cx);
             }
             Request::Discard(tag) => link.in_flight.cancel(tag, Cancellation::Discard),
+            Request::AskVote(number) => {
+                let vote = link.shard.followed_ballot().map(|ballot| (link.shard.replica(), ballot));
+                Response::Vote(number, vote).encode(&mut self.out);
+            }
+            Request::Barrier(number) => {
+                // The user has been granted the permission, and the router subscribes again in its next session.
+                if self.is_subscription_denied && self.may_track() {
+                    self.session.close(&mut self.out);
+                }
+                self.barriers.begin(link, number);
+            }
             Request::Ping => self.session.on_ping(link, &mut self.out),
             Request::Heartbeat => {
                 self.session.on_heartbeat(link, &mut self.out);
@@ -264,7 +289,8 @@ impl Handler {
                 self.report_position();
             }
             Request::Subscribe(number, request) => {
-                self.subscribe(request.filter(|_| self.may_track()))?;
+                self.is_subscription_denied = request.is_some() && !self.may_track();
+                self.subscribe(request.filter(|_| !self.is_subscription_denied))?;
                 Response::Subscribed(number).encode(&mut self.out);
             }
         }
@@ -303,7 +329,10 @@ impl Handler {
         self.running_bytes = total;
         let is_large = frame.bytes.len() > PART_BYTES;
         self.running_large += usize::from(is_large);
-        let job = batch::run(Arc::clone(&self.link), self.session.get(session), frame.clone());
+        let has_chains =
+            self.session.has_heartbeats() && self.link.shard.level().supports(Feature::ChainedBatches);
+        let turn = self.turns.enter(request, has_chains);
+        let job = batch::run(Arc::clone(&self.link), self.session.get(session), frame.clone(), turn);
         let finished = move |status| Finished { tag, session, bytes, is_large, status };
         // These may copy much or wait for the shard's lock.
         let needs_own_task = is_call || checks_scripts || is_large;

@@ -3,6 +3,7 @@
 //! Contract: nothing from a link reaches the log before `validate` has accepted it. A link on a data port
 //! runs only as the user that logged in. Nothing that can take long runs in the handler's task.
 
+mod barrier;
 mod batch;
 mod call;
 mod cross_slot;
@@ -11,6 +12,7 @@ mod node;
 pub(crate) mod origin;
 mod part;
 mod session;
+mod turns;
 pub(crate) mod validate;
 
 use crate::backend::vacancy::OnServer;

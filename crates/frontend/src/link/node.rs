@@ -123,6 +123,10 @@ impl Transport for NodeTransport {
         std::future::ready(served.map(|()| Box::new(near) as LinkStream).map_err(ConnectError::from)).boxed()
     }
 
+    fn server(&self) -> Option<ServerId> {
+        self.node.server().server_id
+    }
+
     fn hold_time(&self) -> Duration {
         self.server.settings.failover_hold()
     }

@@ -114,6 +114,7 @@ impl<'a> Origin<'a> {
             messages: messages(publications, self.request.part.is_some()),
             quiet_us: 0,
             last_change: None,
+            provisos: None,
         })
     }
 

@@ -116,6 +116,7 @@ impl LinkSession {
                     }
                     Response::Opened(SessionKey { id: session.id(), token }, session.slots().clone())
                         .encode(out);
+                    self.offer_mandate(link, out);
                     self.lane_quota = None;
                     self.blocking_quota = None;
                     let closed = session.closed().boxed();
@@ -156,6 +157,14 @@ impl LinkSession {
         self.has_heartbeats = true;
         let leader = Some(&link.shard).filter(|shard| shard.serves_for_sure());
         Response::Alive(leader.map(clock_of)).encode(out);
+        self.offer_mandate(link, out);
+    }
+
+    /// Only a router with heartbeats can decode it.
+    fn offer_mandate(&self, link: &Link, out: &mut FrameWriter) {
+        if let Some(mandate) = link.shard.mandate().filter(|_| self.has_heartbeats) {
+            Response::Mandate(mandate).encode(out);
+        }
     }
 
     pub(super) fn close(&mut self, out: &mut FrameWriter) {
@@ -170,7 +179,7 @@ fn clock_of(leader: &Shard) -> ShardClock {
 }
 
 /// Whether a batch begins with a blocking command. One that really blocks is alone in its batch.
-fn may_block(packed: &[u8]) -> bool {
+pub(super) fn may_block(packed: &[u8]) -> bool {
     let command = argv::argument(packed, 0).and_then(kvorum_connection::command::lookup);
     command.is_some_and(|command| command.flags.has(Flags::BLOCKING))
 }

@@ -10,6 +10,9 @@ pub mod fuzzing;
 mod link_fuzzing;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
+pub mod simulated_proxy;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
 pub mod simulation;
 
 use kvorum_connection::port::{Port, ServerContext};

@@ -348,7 +348,12 @@ mod tests {
             past.events.retain(|event| event.at_ms <= now_ms);
             assert!(!past.rows.is_empty() && !past.events.is_empty());
             // Both sides are parsed from text, so that floats are rounded in the same way.
-            let shown: Value = serde_json::from_str(&serde_json::to_string(&past).unwrap()).unwrap();
+            let mut shown: Value = serde_json::from_str(&serde_json::to_string(&past).unwrap()).unwrap();
+            // No release has this column, so it must be empty.
+            assert_eq!(shown["columns"].as_array_mut().unwrap().pop().unwrap(), "proxy_hit_ratio");
+            for row in shown["rows"].as_array_mut().unwrap() {
+                assert_eq!(row.as_array_mut().unwrap().pop(), Some(Value::Null));
+            }
             assert_eq!(shown, expected["spans"][span.name()], "{span:?}");
         }
         store.write(News::default(), now_ms).unwrap();

@@ -14,6 +14,11 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct CacheFigures {
     pub(crate) hits: u64,
     pub(crate) misses: u64,
+    /// Those of the proxies' caches.
+    #[serde(default)]
+    pub(crate) proxy_hits: u64,
+    #[serde(default)]
+    pub(crate) proxy_misses: u64,
     pub(crate) gets: u64,
     pub(crate) sets: u64,
     pub(crate) expired: u64,
@@ -70,6 +75,8 @@ impl CacheFigures {
         CacheFigures {
             hits: self.hits + next.hits,
             misses: self.misses + next.misses,
+            proxy_hits: self.proxy_hits + next.proxy_hits,
+            proxy_misses: self.proxy_misses + next.proxy_misses,
             gets: self.gets + next.gets,
             sets: self.sets + next.sets,
             expired: self.expired + next.expired,

@@ -112,6 +112,8 @@ struct PortTotals {
     commands: u64,
     errors: Errors,
     feature_probes: u64,
+    proxy_hits: u64,
+    proxy_misses: u64,
     times: Distribution,
     cache: Option<CacheTotals>,
 }
@@ -182,6 +184,8 @@ impl Sampler {
             let [.., command_errors] = &mut sample.kinds;
             *command_errors =
                 command_errors.saturating_sub(growth(totals.feature_probes, before.feature_probes));
+            cache.proxy_hits += growth(totals.proxy_hits, before.proxy_hits);
+            cache.proxy_misses += growth(totals.proxy_misses, before.proxy_misses);
             totals.cache = shard
                 .and_then(|id| node.shard(id))
                 .map(|replica| cache.add_shard(&stats, &replica, before.cache));
@@ -228,6 +232,8 @@ impl PortTotals {
             commands: stats.commands_processed,
             errors,
             feature_probes: stats.feature_probes,
+            proxy_hits: stats.proxy_cache.hits,
+            proxy_misses: stats.proxy_cache.misses,
             times,
             cache: None,
         }
@@ -283,7 +289,7 @@ impl Row {
 }
 
 /// The columns of a [`Row`].
-pub(crate) const COLUMNS: [&str; 25] = [
+pub(crate) const COLUMNS: [&str; 26] = [
     "at_ms",
     "commands_per_second",
     "errors_per_second",
@@ -309,6 +315,7 @@ pub(crate) const COLUMNS: [&str; 25] = [
     "unknown_errors_per_second",
     "refused_connections_per_second",
     "command_errors_per_second",
+    "proxy_hit_ratio",
 ];
 
 /// Adds up the samples of all servers, for the steps that ended after `after_ms` and not after `until_ms`.
@@ -350,7 +357,8 @@ pub(crate) fn row(at_ms: u64, samples: &[&Sample], totals: Totals) -> Row {
     samples.iter().for_each(|sample| add(&mut times, &sample.times));
     // Syncs of different disks are not mixed: the slowest disk counts.
     let sync = samples.iter().filter_map(|sample| percentile_ms(&sample.syncs, 0.99)).reduce(f64::max);
-    let (hits, misses) = (sum(&|sample| cache(sample).hits), sum(&|sample| cache(sample).misses));
+    let ratio =
+        |hits: u64, misses: u64| (hits + misses > 0).then(|| short(hits as f64 / (hits + misses) as f64));
     let if_complete = |total: u64| (!totals.is_partial).then_some(total);
     let mut row = vec![
         at_ms.into(),
@@ -364,7 +372,7 @@ pub(crate) fn row(at_ms: u64, samples: &[&Sample], totals: Totals) -> Row {
         short(rate(&|sample| sample.cpu_ms) / 1000.0).into(),
         rate(&|sample| cache(sample).hits).into(),
         rate(&|sample| cache(sample).misses).into(),
-        (hits + misses > 0).then(|| short(hits as f64 / (hits + misses) as f64)).into(),
+        ratio(sum(&|sample| cache(sample).hits), sum(&|sample| cache(sample).misses)).into(),
         rate(&|sample| cache(sample).gets).into(),
         rate(&|sample| cache(sample).sets).into(),
         rate(&|sample| cache(sample).expired).into(),
@@ -375,6 +383,9 @@ pub(crate) fn row(at_ms: u64, samples: &[&Sample], totals: Totals) -> Row {
         samples.iter().filter_map(|sample| Some(sample.cache?.disk_free_bytes)).min().into(),
     ];
     row.extend((0..KINDS.len() + 2).map(|kind| serde_json::Value::from(rate(&|sample| sample.kinds[kind]))));
+    row.push(
+        ratio(sum(&|sample| cache(sample).proxy_hits), sum(&|sample| cache(sample).proxy_misses)).into(),
+    );
     Row(row)
 }
 

@@ -16,6 +16,7 @@ use kvorum_cluster::{Address, ShardId};
 use kvorum_config::Password;
 use kvorum_connection::acl::DEFAULT;
 use kvorum_connection::client::counts::{ClientCounts, ClientReport};
+use kvorum_connection::client::tracking::cache_feed;
 use kvorum_endpoint::{ConnectError, LINK_VERSION, LeaderView, LinkStream, Message, Router, Transport};
 use kvorum_keyspace::Error;
 use kvorum_replica::Publication;
@@ -275,11 +276,20 @@ impl Account {
             let server = &self.shared.port.server;
             let stats = Arc::clone(&server.links.stats);
             let links = Arc::new(UserLinks(Arc::clone(self)));
-            router.insert(Router::new(links, views, stats, Arc::clone(&server.stalls))).keep_connected();
+            let router = router.insert(Router::new(links, views, stats, Arc::clone(&server.stalls)));
+            if let Some(cache) = &self.shared.cache {
+                router.use_cache(cache_feed(Arc::clone(cache)));
+            }
+            router.keep_connected();
             self.keep_spare();
         }
         router.clone()
     }
+}
+
+async fn into_link(mut connection: ServerConnection) -> Result<LinkStream, UpstreamError> {
+    connection.step(&[b"KVORUM", b"LINK", LINK_VERSION.to_string().as_bytes()]).await?;
+    Ok(Box::new(connection.resp.into_stream()))
 }
 
 /// Opens links on data ports as one user.
@@ -302,9 +312,7 @@ impl Transport for UserLinks {
                     return Err(UpstreamError::Stale);
                 }
             }
-            let mut connection = connected?;
-            connection.step(&[b"KVORUM", b"LINK", LINK_VERSION.to_string().as_bytes()]).await?;
-            Ok(Box::new(connection.resp.into_stream()) as LinkStream)
+            into_link(connected?).await
         };
         Box::pin(async {
             link.await.map_err(|error: UpstreamError| match error.is_permanent() {
@@ -314,6 +322,17 @@ impl Transport for UserLinks {
                 false => ConnectError::Unreachable(io::Error::other(error)),
             })
         })
+    }
+
+    fn connect_witness(
+        &self,
+        _: ShardId,
+        follower: &LeaderView,
+    ) -> BoxFuture<'static, Result<LinkStream, ConnectError>> {
+        let account = Arc::clone(&self.0);
+        let address = account.shared.servers.seeds.addresses.client_port(&follower.address);
+        let link = async move { into_link(account.connect(address).await?).await };
+        Box::pin(async { Ok(link.await.map_err(io::Error::other)?) })
     }
 
     fn hold_time(&self) -> Duration {

@@ -25,6 +25,8 @@ use tracing::info;
 
 /// An account closes when its user has had no client for this long.
 const UNUSED_AFTER: Duration = Duration::from_secs(5);
+/// The same in a proxy with a cache, because the user's entries go with its links.
+const UNUSED_WITH_CACHE_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) struct Accounts {
     port: Arc<Port>,
@@ -170,7 +172,8 @@ impl Accounts {
             if clients > 0 || entry.account.carries_messages() {
                 entry.last_used = Instant::now();
             }
-            if entry.last_used.elapsed() < UNUSED_AFTER {
+            let has_cache = entry.account.shared.cache.is_some();
+            if entry.last_used.elapsed() < if has_cache { UNUSED_WITH_CACHE_AFTER } else { UNUSED_AFTER } {
                 return true;
             }
             let stays = is_open && name == DEFAULT;

@@ -13,6 +13,7 @@
 //! An endpoint has no replica. Its table receives changes from the leaders' feeds, over the links that
 //! carry the reads.
 
+mod cache;
 mod feed;
 mod names;
 pub mod redirect;
@@ -21,6 +22,7 @@ mod source;
 mod tests;
 mod wire;
 
+pub use cache::cache_feed;
 pub use feed::TrackingFeed;
 pub(crate) use redirect::Receiver;
 pub(crate) use redirect::deliver_redirected;

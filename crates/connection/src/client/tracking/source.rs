@@ -2,7 +2,7 @@
 //!
 //! Contract: a client learns of changes only through the router that carries its commands. So it gets each
 //! invalidation once and before the reply to its own write, and in a proxy only with its own user's
-//! permissions. A router is subscribed exactly while one of its clients uses tracking.
+//! permissions. A router without a cache is subscribed exactly while one of its clients uses tracking.
 
 use super::wire::{BY_COMMAND, Kind, Prefixes, Record, tag};
 use super::{Cause, Table, Tracking, UNKNOWN_DATABASE, send};
@@ -106,7 +106,8 @@ impl Source {
     fn subscribe_to(&self, all_keys: bool) -> BoxFuture<'static, ()> {
         let wishes = self.clients.values().filter_map(|client| client.tracked.wishes());
         let lists = wishes.map(|wishes| wishes.prefixes.to_vec());
-        let prefixes = Prefixes::union(lists.chain(all_keys.then(|| vec![Vec::new()])));
+        let cached = self.router.cache().map(|cache| cache.prefixes().to_vec());
+        let prefixes = Prefixes::union(lists.chain(cached).chain(all_keys.then(|| vec![Vec::new()])));
         let listener = Arc::clone(&self.listener) as Arc<dyn PushListener>;
         self.router.subscribe(Some((Bytes::from(prefixes.encode()), listener)))
     }

@@ -172,10 +172,8 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Dispatches the batch or round that is being filled, if there is one.
     pub(super) async fn close_batch(&mut self) {
-        if self.pipeline.round().is_some_and(|round| !round.has_started()) {
-            // A leader notifies and counts only the subscribers that it knows.
-            self.await_announcements().await;
-            poll_fn(|cx| Poll::Ready(self.poll_round(cx))).await;
+        if self.pipeline.round().is_some() {
+            self.start_round(true).await;
         }
         let Some(open) = self.pipeline.open_batch() else { return };
         // `arrived` already belongs to a later request.
@@ -317,7 +315,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
 
     /// Polls pending outcomes from the oldest batch on, which is also the order in which batches enter the log.
     pub(super) fn poll_running(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut progress = self.pipeline.round().is_some() && self.poll_round(cx);
+        let mut progress = self.pipeline.round().is_some() && self.poll_rounds(cx);
         for index in 0..self.pipeline.dispatched().len() {
             let Some(running) = self.pipeline.running_mut(index) else { continue };
             let outcome = match &mut running.work {

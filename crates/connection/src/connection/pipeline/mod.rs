@@ -7,8 +7,8 @@
 //!    +-----> deferred <--- Returned -> Overtaken -> error reply
 //! ```
 //!
-//! Commands that travel over links form a *round* instead of batches. A round begins only in an empty
-//! pipeline, so it precedes everything else. No request is handled while it runs.
+//! Commands that travel over links form a *round* instead of batches. Rounds precede everything
+//! else. Requests are handled while one runs only if the next round may be sent behind it.
 //!
 //! Everything in the queue precedes the open batch and the deferred entries. Debug builds assert that:
 //! - No batch is open while entries are deferred.
@@ -20,7 +20,7 @@ mod tests;
 
 use super::batch::interleaved::Interleaved;
 use super::batch::{BatchOptions, Observer, Open, Running, Work};
-use super::rounds::round::Round;
+use super::rounds::round::{Round, RoundState};
 use crate::command::DeferredReply;
 use crate::executor::CommandRuns;
 use crate::port::outcome::BatchOutcome;
@@ -28,10 +28,13 @@ use crate::route::Destination;
 use kvorum_keyspace::Flags;
 use kvorum_replica::Batch;
 use std::collections::{VecDeque, vec_deque};
+use std::task::Context;
 use std::time::Instant;
 
 /// No new request is handled while this many batches are in flight.
 pub(super) const BATCHES_IN_FLIGHT: usize = 16;
+/// The same for rounds.
+const ROUNDS_IN_FLIGHT: usize = 16;
 /// No new request is handled while the queue has this many entries.
 const QUEUE_LENGTH: usize = 64;
 /// Consecutive replies of the session share a sink up to this size.
@@ -39,7 +42,12 @@ const SHARED_SINK_BYTES: usize = 16 * 1024;
 
 /// The requests of one connection whose replies are not in its output buffer yet.
 pub(super) struct Pipeline {
+    /// The oldest round, which delivers its replies.
     round: Option<Box<Round>>,
+    /// The rounds behind it. All but the last have started.
+    later_rounds: VecDeque<Box<Round>>,
+    /// Whether another round may begin behind the last one, once that has started.
+    has_room_for_round: bool,
     /// The batch that is being filled.
     open: Option<Open>,
     queue: VecDeque<Dispatched>,
@@ -97,6 +105,8 @@ impl Pipeline {
     pub(super) fn new(now: Instant) -> Pipeline {
         Pipeline {
             round: None,
+            later_rounds: VecDeque::new(),
+            has_room_for_round: false,
             open: None,
             queue: VecDeque::new(),
             batches_in_flight: 0,
@@ -124,6 +134,7 @@ impl Pipeline {
     pub(super) fn release_memory(&mut self) {
         debug_assert!(self.is_empty(), "requests are pending");
         self.queue = VecDeque::new();
+        self.later_rounds = VecDeque::new();
     }
 
     /// Appends replies that the session produced.
@@ -152,8 +163,9 @@ impl Pipeline {
     }
 }
 
-/// The round.
+/// The rounds.
 impl Pipeline {
+    /// The oldest one.
     pub(super) fn round(&self) -> Option<&Round> {
         self.round.as_deref()
     }
@@ -162,16 +174,53 @@ impl Pipeline {
         self.round.as_deref_mut()
     }
 
-    /// The round, if it has not started and nothing is behind it.
+    /// Oldest first.
+    #[inline]
+    pub(super) fn rounds(&self) -> impl Iterator<Item = &Round> {
+        self.round.iter().chain(&self.later_rounds).map(|round| &**round)
+    }
+
+    #[inline]
+    pub(super) fn last_round(&self) -> Option<&Round> {
+        self.later_rounds.back().or(self.round.as_ref()).map(|round| &**round)
+    }
+
+    #[inline]
+    pub(super) fn last_round_mut(&mut self) -> Option<&mut Round> {
+        self.later_rounds.back_mut().or(self.round.as_mut()).map(|round| &mut **round)
+    }
+
+    /// Whether there is nothing but rounds.
+    #[inline]
+    pub(super) fn has_only_rounds(&self) -> bool {
+        self.open.is_none() && self.queue.is_empty() && self.deferred.is_empty()
+    }
+
+    /// The last round, if it has not started and nothing is behind it.
     #[inline]
     pub(super) fn open_round(&self) -> Option<&Round> {
-        self.round().filter(|round| !round.has_started() && self.queue.is_empty() && self.deferred.is_empty())
+        self.last_round()
+            .filter(|round| !round.has_started() && self.queue.is_empty() && self.deferred.is_empty())
+    }
+
+    /// Whether a new round may begin behind those in flight.
+    #[inline]
+    pub(super) fn takes_later_round(&self) -> bool {
+        self.has_room_for_round && self.last_round().is_some_and(Round::has_started) && self.has_only_rounds()
+    }
+
+    /// Whether a reply of the session belongs into the last round.
+    #[inline]
+    pub(super) fn round_takes_reply(&self) -> bool {
+        let has_room =
+            |round: &Round| !round.has_started() || self.has_room_for_round && !round.order.is_full();
+        self.last_round().is_some_and(has_room) && self.has_only_rounds()
     }
 
     #[inline]
     pub(super) fn open_round_mut(&mut self) -> Option<&mut Round> {
         self.open_round()?;
-        self.round_mut()
+        self.last_round_mut()
     }
 
     /// Whether the round is a blocking command that has started.
@@ -183,11 +232,47 @@ impl Pipeline {
         self.round.take()
     }
 
-    /// Stores a new round, or one that was taken to be polled.
+    /// Puts back the round that was taken to be polled.
     #[inline]
     pub(super) fn set_round(&mut self, round: Box<Round>) {
-        debug_assert!(round.has_started() || self.is_empty(), "a round would overtake earlier requests");
         self.round = Some(round);
+    }
+
+    /// Replaces the round that was taken, and is answered, by the next one.
+    #[inline]
+    pub(super) fn promote_round(&mut self, answered: &Round) {
+        self.round = self.later_rounds.pop_front();
+        if let Some(next) = &mut self.round {
+            next.commands.succeed(&answered.commands);
+        }
+    }
+
+    #[inline]
+    pub(super) fn push_round(&mut self, round: Box<Round>) {
+        debug_assert!(self.has_only_rounds(), "a round would overtake earlier requests");
+        match self.round {
+            None => self.round = Some(round),
+            Some(_) => self.later_rounds.push_back(round),
+        }
+    }
+
+    /// Sends the later rounds that can follow theirs, and decides whether there is room for more: together they may
+    /// have fewer than `most_commands`. Returns whether one was sent.
+    pub(super) fn send_later_rounds(&mut self, cx: &mut Context<'_>, most_commands: usize) -> bool {
+        let Some(mut previous) = self.round.as_deref() else { return false };
+        let mut has_sent = false;
+        let mut commands = previous.commands.len();
+        for round in &mut self.later_rounds {
+            if round.commands.follow(&previous.commands, cx) {
+                round.state = RoundState::Running;
+                has_sent = true;
+            }
+            commands += round.commands.len();
+            previous = round;
+        }
+        let has_room = commands < most_commands && previous.commands.may_be_followed();
+        self.has_room_for_round = has_room && self.later_rounds.len() + 1 < ROUNDS_IN_FLIGHT;
+        has_sent
     }
 }
 
@@ -225,7 +310,8 @@ impl Pipeline {
 
     #[inline]
     pub(super) fn bytes_in_flight(&self) -> usize {
-        self.bytes_in_flight + self.round().filter(|round| round.has_started()).map_or(0, Round::size_bytes)
+        self.bytes_in_flight
+            + self.rounds().filter(|round| round.has_started()).map(Round::size_bytes).sum::<usize>()
     }
 
     /// Size of the finished replies that wait for earlier ones.
@@ -241,7 +327,7 @@ impl Pipeline {
     /// Whether the last dispatched command must be answered before the next request is handled.
     pub(super) fn ends_with_barrier(&self) -> bool {
         match self.queue.back() {
-            _ if self.round().is_some_and(Round::has_started) => true,
+            _ if self.last_round().is_some_and(Round::has_started) && !self.has_room_for_round => true,
             Some(Dispatched::Running(Running { work: Work::Later(later), .. })) => later.is_last,
             Some(Dispatched::Running(Running { commands, .. })) => commands.is_blocking(),
             _ => false,

@@ -79,10 +79,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
     }
 
-    /// Whether EXEC has to wait for the earlier replies, because its transaction cannot join the open round.
+    /// Whether EXEC has to wait for the earlier replies, because its transaction cannot join or begin a round.
     pub(super) fn waits_for_round(&mut self, command: &Command) -> bool {
         command.flags.has(Flags::RUNS_TRANSACTION)
             && !self.session.reach.is_replica()
+            && !self.later_round_takes(command)
             && !(self.batch_takes_replies() && self.round_takes(command, self.options()))
     }
 

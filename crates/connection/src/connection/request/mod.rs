@@ -450,15 +450,14 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             let mark = out.bytes().len();
             (write(session, context, out), out.bytes().len().saturating_sub(mark))
         };
-        let (result, bytes) = if self.pipeline.open_batch().is_some() || self.pipeline.open_round().is_some()
-        {
+        let (result, bytes) = if self.pipeline.open_batch().is_some() || self.pipeline.round_takes_reply() {
             let mut out = self.sink(protocol);
             let written = write(&mut self.session, context(&self.shared, &self.replica), &mut out);
             if out.is_cut() {
                 self.out.append(&mut out);
             } else if let Some(open) = self.pipeline.open_batch_mut() {
                 open.between.push(open.batch.len(), out.bytes());
-            } else if let Some(round) = self.pipeline.open_round_mut() {
+            } else if let Some(round) = self.pipeline.last_round_mut() {
                 round.order.push_replies(out.bytes());
             }
             self.recycle(out);

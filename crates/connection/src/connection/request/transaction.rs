@@ -118,7 +118,10 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         if self.pipeline.dispatched().any(is_watching) {
             return true;
         }
-        if self.pipeline.round().is_some_and(|round| round.order.has_watch()) {
+        if self.pipeline.rounds().any(|round| round.has_started() && round.order.has_watch()) {
+            return true;
+        }
+        if self.pipeline.last_round().is_some_and(|round| round.order.has_watch()) {
             return !self.withdraw_watches_from_round(command);
         }
         let takes_replies = self.batch_takes_replies();

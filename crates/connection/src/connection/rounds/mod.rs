@@ -4,6 +4,7 @@
 //! straight to the output buffer. Leaders count the commands that they run, so a server counts only rejections
 //! and unknown outcomes here.
 
+mod cached;
 pub(super) mod round;
 
 use super::request::transaction::has_extra_replies;
@@ -14,7 +15,7 @@ use crate::stats::count_relayed_error;
 use futures::future::BoxFuture;
 use kvorum_cluster::ShardId;
 use kvorum_config::EndpointOrder;
-use kvorum_endpoint::round::{Order, Output, RoundOptions, Rounds};
+use kvorum_endpoint::round::{Order, Output, RoundOptions, Rounds, runs_alone};
 use kvorum_endpoint::{Caller, Message, Router, Scope};
 use kvorum_keyspace::Watched;
 use kvorum_keyspace::command::transaction::Transaction;
@@ -68,6 +69,11 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             && self.pipeline.open_round().is_some_and(|round| round.takes(command, options))
     }
 
+    /// Whether this command may begin a round behind those in flight.
+    pub(super) fn later_round_takes(&mut self, command: &Command) -> bool {
+        self.pipeline.takes_later_round() && !runs_alone(command) && self.router().is_some()
+    }
+
     /// Adds a command to the open round, or to the next one.
     pub(super) async fn add_to_round(
         &mut self,
@@ -75,8 +81,18 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         args: Args<'_>,
         options: BatchOptions,
     ) {
-        if !self.round_takes(command, options) && !self.may_answer(true).await {
+        let is_cacheable = self.is_cacheable(command, args);
+        if is_cacheable && self.takes_from_cache(command, args, options) {
+            return;
+        }
+        if !self.round_takes(command, options)
+            && !self.later_round_takes(command)
+            && !self.may_answer(true).await
+        {
             return self.defer_command(command, args, options);
+        }
+        if is_cacheable {
+            self.shared.port.stats.proxy_cache.count_miss();
         }
         self.before_forwarding(command, args);
         let push = |commands: &mut Rounds| {
@@ -101,7 +117,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         }
     }
 
-    /// Adds a command with `push`. The pipeline must be empty, or end with an open round that takes it.
+    /// Adds a command with `push`. The pipeline must have only rounds, and an open one must take it.
     /// Returns whether the round is full.
     pub(super) fn push_to_round(
         &mut self,
@@ -109,7 +125,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         options: BatchOptions,
         push: impl FnOnce(&mut Rounds),
     ) -> bool {
-        if self.pipeline.round().is_none() {
+        if self.pipeline.open_round().is_none() && self.pipeline.has_only_rounds() {
             self.begin_round(options);
         }
         let Some(round) = self.pipeline.open_round_mut() else {
@@ -157,7 +173,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             round.options = options;
             round.state = RoundState::Open;
             round.arrived = self.arrived;
-            return self.pipeline.set_round(round);
+            return self.pipeline.push_round(round);
         }
         let round = Box::new(Round {
             commands: Rounds::new(uplink.router.clone(), round_options),
@@ -168,7 +184,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             departure: None,
             patience: None,
         });
-        self.pipeline.set_round(round);
+        self.pipeline.push_round(round);
     }
 
     /// Lets an observer, such as PUBLISH, wait inside the open round. Returns whether it does.
@@ -183,9 +199,40 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         true
     }
 
-    /// Starts or continues the round. Returns whether there is progress.
-    pub(super) fn poll_round(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(mut round) = self.pipeline.take_round() else { return false };
+    /// Starts the last round if it has not started. Unless it `must_close`, it stays open while it cannot be sent.
+    pub(super) async fn start_round(&mut self, must_close: bool) {
+        if self.pipeline.last_round().is_none_or(Round::has_started) {
+            return;
+        }
+        // A leader notifies and counts only the subscribers that it knows.
+        self.await_announcements().await;
+        if let Some(round) = self.pipeline.last_round_mut().filter(|_| must_close) {
+            round.state = RoundState::Running;
+        }
+        poll_fn(|cx| Poll::Ready(self.poll_rounds(cx))).await;
+    }
+
+    /// Starts or continues the rounds. Returns whether there is progress.
+    pub(super) fn poll_rounds(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut progress = false;
+        while let Some(mut round) = self.pipeline.take_round() {
+            let RoundProgress { is_done, has_replies } = self.poll_round(&mut round, cx);
+            progress |= is_done || has_replies;
+            if !is_done {
+                self.pipeline.set_round(round);
+                break;
+            }
+            self.pipeline.promote_round(&round);
+            self.end_round(round);
+        }
+        // A former leader orders each forwarded round with its own replica.
+        let most_commands =
+            if self.session.reach.is_replica() { 0 } else { UNSENT_BYTES / self.reply_bytes.max(1) };
+        progress |= self.pipeline.send_later_rounds(cx, most_commands);
+        progress || self.out.is_cut()
+    }
+
+    fn poll_round(&mut self, round: &mut Round, cx: &mut Context<'_>) -> RoundProgress {
         if !round.has_started() {
             round.state = RoundState::Running;
         } else if self.read_closed && round.state == RoundState::Running && round.commands.is_blocking() {
@@ -221,18 +268,13 @@ impl<R: Backend, S: Socket> Connection<R, S> {
                 self.client.meters.commands.fetch_add(replies as u64, Ordering::Relaxed);
             }
         }
-        if is_done {
-            self.end_round(round);
-        } else {
-            if self.has_given_up(&mut round, cx) {
-                round.commands.withdraw_waiting();
-            }
-            if self.has_left(&mut round, cx) {
-                round.commands.stop_long_reads();
-            }
-            self.pipeline.set_round(round);
+        if !is_done && self.has_given_up(round, cx) {
+            round.commands.withdraw_waiting();
         }
-        is_done || has_awaited || replies > 0 || self.out.is_cut()
+        if !is_done && self.has_left(round, cx) {
+            round.commands.stop_long_reads();
+        }
+        RoundProgress { is_done, has_replies: has_awaited || replies > 0 }
     }
 
     /// Whether the client has closed its connection behind commands that have waited so long that it has probably
@@ -266,6 +308,12 @@ impl<R: Backend, S: Socket> Connection<R, S> {
             uplink.spare = Some(round);
         }
     }
+}
+
+/// What one poll of a round has achieved.
+struct RoundProgress {
+    is_done: bool,
+    has_replies: bool,
 }
 
 /// Receives the results of one poll of a round.

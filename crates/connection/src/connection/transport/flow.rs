@@ -108,7 +108,7 @@ impl<R: Backend, S: Socket> Connection<R, S> {
         !self.may_handle_request() && self.unread < allowed
     }
 
-    /// Rounds do not overlap, so the whole next one should arrive while the current one runs.
+    /// Large rounds do not overlap, so the whole next one should arrive while the current one runs.
     fn read_ahead_bytes(&self) -> usize {
         let is_bulk = self.pipeline.round().is_some() && self.shared.port.server.allowance.is_mostly_free();
         if is_bulk { kvorum_endpoint::MAX_BATCH_BYTES } else { READ_AHEAD_BYTES }

@@ -163,6 +163,11 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
+    /// Whether the batch has all commands of the queue.
+    pub(super) fn is_whole(&self) -> bool {
+        self.parts.is_none()
+    }
+
     fn part(&self, position: usize) -> usize {
         self.parts.as_ref().map_or(position, |parts| parts[position])
     }
@@ -255,6 +260,32 @@ impl Queue {
     #[inline]
     pub(super) fn is_one_batch(&self) -> bool {
         self.sole_shard.is_some()
+    }
+
+    pub(super) fn is_one_batch_for(&self, shard: ShardId) -> bool {
+        self.sole_shard == Some(shard)
+    }
+
+    /// Whether an unsent command may change data.
+    pub(super) fn has_writes(&self) -> bool {
+        self.commands.has_writes()
+    }
+
+    /// Whether its batch may be in flight together with those of other queues. The invalidations of a tracking client
+    /// are ordered only with the replies of one.
+    pub(super) fn may_overlap(&self) -> bool {
+        let has_level =
+            self.routes.as_ref().is_some_and(|routes| routes.level.supports(Feature::ChainedBatches));
+        has_level && !self.options.batch.tracking && !self.ends_in_large
+    }
+
+    /// Undoes the sending of all commands as one batch.
+    pub(super) fn restore(&mut self, ticket: &Ticket, batch: ShardBatch) {
+        self.commands = batch;
+        self.sole_shard = Some(ticket.target.shard);
+        for part in &mut self.parts {
+            part.state = State::Waiting;
+        }
     }
 
     pub(super) fn batch_options(&self) -> BatchOptions {

@@ -106,6 +106,11 @@ impl Shards for Model {
         self.submit(shard, batch, Role::Batch)
     }
 
+    /// Chains are tested with a real router.
+    fn send_after(&self, _: &Pending, _: ShardBatch) -> Pending {
+        unreachable!("no round of these tests follows another")
+    }
+
     fn prepare(
         &self,
         shard: ShardId,

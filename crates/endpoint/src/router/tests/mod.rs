@@ -1,14 +1,17 @@
 //! A router on a paused clock, whose links end in the test.
 
+mod cache;
+mod chains;
 mod model;
 mod scenarios;
+mod witnesses;
 
 use crate::wire::{Frame, FrameReader, FrameWriter, LinkSocket, Request, Response, Status, Tag};
 use crate::*;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kvorum_cluster::{Address, FEATURE_LEVEL, Mode, ServerId, SessionKey, ShardId, SlotSet};
-use kvorum_keyspace::Slot;
+use kvorum_keyspace::{Args, Command, Slot};
 use kvorum_resp::BufferMeter;
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -96,7 +99,13 @@ impl Fixture {
 
 fn shard(id: u16, slots: &str, term: u64) -> ShardView {
     let leader = LeaderView { server: ServerId(term), address: Address::new("server", 7100) };
-    ShardView { id: ShardId(id), slots: slots.parse().unwrap(), term, leader: Some(leader) }
+    ShardView {
+        id: ShardId(id),
+        slots: slots.parse().unwrap(),
+        term,
+        leader: Some(leader),
+        replicas: Vec::new(),
+    }
 }
 
 fn view() -> ClusterView {
@@ -120,10 +129,25 @@ fn send(router: &Router, line: &str) -> PendingBatch {
 }
 
 fn send_until(router: &Router, line: &str, deadline: Option<Instant>) -> PendingBatch {
-    let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
     let mut batch = ShardBatch::new(BatchOptions { deadline, ..BatchOptions::default() });
-    batch.push(kvorum_keyspace::lookup(args[0]).unwrap().resolve(&args).unwrap(), 0, &args, Slot::new(0));
+    parsed(line, |command, args| batch.push(command, 0, args, Slot::new(0)));
     router.send(ShardId(0), batch)
+}
+
+fn parsed<T>(line: &str, take: impl FnOnce(&'static Command, Args<'_>) -> T) -> T {
+    let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+    take(kvorum_keyspace::lookup(args[0]).unwrap().resolve(&args).unwrap(), &args)
+}
+
+/// The status of a batch with these replies.
+fn replies(encoded: &str, provisos: Provisos) -> Status {
+    let replies = Replies::parse(encoded.to_owned().into()).unwrap();
+    Status::Done(Outcome::Replies(Replies { provisos: Some(Box::new(provisos)), ..replies }))
+}
+
+/// Lets the tasks of the routers run.
+async fn settle() {
+    sleep(Duration::from_millis(1)).await;
 }
 
 fn key(id: u64) -> SessionKey {

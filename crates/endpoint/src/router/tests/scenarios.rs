@@ -5,12 +5,12 @@ use crate::wire::ShardClock;
 use tokio::time::timeout;
 
 impl Fixture {
-    async fn accept(&mut self) -> Leader {
+    pub(super) async fn accept(&mut self) -> Leader {
         timeout(2 * HOLD, self.links.recv()).await.unwrap().unwrap()
     }
 
     /// Accepts a link, and opens session 1 on it.
-    async fn open(&mut self, slots: &str) -> Leader {
+    pub(super) async fn open(&mut self, slots: &str) -> Leader {
         let mut leader = self.accept().await;
         leader.expect(Request::Open { previous: None, unanswered: Vec::new() }).await;
         leader.send(Response::Opened(key(1), slots.parse().unwrap())).await;
@@ -30,28 +30,28 @@ impl Fixture {
 }
 
 impl Leader {
-    async fn next(&mut self) -> Frame {
+    pub(super) async fn next(&mut self) -> Frame {
         timeout(HOLD, self.receive()).await.unwrap().unwrap()
     }
 
-    async fn expect(&mut self, request: Request<'_>) {
+    pub(super) async fn expect(&mut self, request: Request<'_>) {
         assert_eq!(Request::decode(&self.next().await).unwrap(), request);
     }
 
-    async fn batch(&mut self) -> Tag {
+    pub(super) async fn batch(&mut self) -> Tag {
         match Request::decode(&self.next().await).unwrap() {
             Request::Batch(batch) => batch.tag,
             other => panic!("unexpected {other:?}"),
         }
     }
 
-    async fn answer(&mut self, outcome: Outcome) {
+    pub(super) async fn answer(&mut self, outcome: Outcome) {
         let tag = self.batch().await;
         self.send(Response::Reply(tag, Status::Done(outcome))).await;
     }
 
     /// Replaces session 1, and expects to be asked about exactly these batches.
-    async fn recover(&mut self, verdicts: &[(Tag, Status)]) {
+    pub(super) async fn recover(&mut self, verdicts: &[(Tag, Status)]) {
         let unanswered = verdicts.iter().map(|(tag, _)| *tag).collect();
         self.expect(Request::Open { previous: Some(key(1)), unanswered }).await;
         for (tag, status) in verdicts {
