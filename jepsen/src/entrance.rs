@@ -19,11 +19,17 @@ pub(crate) enum Entrance {
 
 impl Entrance {
     /// Starts a proxy if `via` needs one. `hold_ms` overrides its `failover-hold-ms`.
-    pub(crate) async fn open(cluster: &Cluster, via: Via, hold_ms: Option<u64>) -> Result<Entrance> {
+    pub(crate) async fn open(
+        cluster: &Cluster,
+        via: Via,
+        hold_ms: Option<u64>,
+        proxy_flags: &[&str],
+    ) -> Result<Entrance> {
         let hold = hold_ms.map(|ms| format!("--failover-hold-ms={ms}"));
+        let flags = Vec::from_iter(proxy_flags.iter().copied().chain(hold.as_deref()));
         Ok(match via {
             Via::Endpoint => Entrance::Endpoint(cluster.leader_port(SURVIVOR)),
-            Via::Proxy => Entrance::Proxy(Proxy::start(cluster, hold.as_deref().as_slice()).await?),
+            Via::Proxy => Entrance::Proxy(Proxy::start(cluster, &flags).await?),
         })
     }
 

@@ -172,11 +172,11 @@ impl System {
     }
 
     /// Opens the one address of the clients, if the target has one.
-    pub(crate) async fn entrance(&self, target: &Target) -> Result<Option<Entrance>> {
+    pub(crate) async fn entrance(&self, target: &Target, proxy_flags: &[&str]) -> Result<Option<Entrance>> {
         let (System::Kvorum(cluster), Target::OneAddress { via, .. }) = (self, target) else {
             return Ok(None);
         };
-        Entrance::open(cluster, *via, Some(HOLD_MS)).await.map(Some)
+        Entrance::open(cluster, *via, Some(HOLD_MS), proxy_flags).await.map(Some)
     }
 
     /// The addresses for clients, `host:port`.

@@ -101,7 +101,7 @@ impl ExactlyOncePlan {
             return Ok((cluster, Entrance::Proxy(proxy)));
         }
         let cluster = Cluster::start_program(&self.program, self.shape()).await?;
-        let entrance = Entrance::open(&cluster, self.via, self.hold_ms).await?;
+        let entrance = Entrance::open(&cluster, self.via, self.hold_ms, &[]).await?;
         Ok((cluster, entrance))
     }
 

@@ -74,7 +74,7 @@ async fn silent_host(stage: &mut ScenarioContext, via: Via) -> Result<()> {
     let shape = Shape { settings, network: Network::Proxied, ..Shape::standalone(3, "quorum-fsync") };
     stage.start(shape.with_leader_endpoints()).await?;
     stage.cluster().transfer(0, LEADER).await?;
-    let entrance = Entrance::open(stage.cluster(), via, Some(HOLD_MS)).await?;
+    let entrance = Entrance::open(stage.cluster(), via, Some(HOLD_MS), &[]).await?;
     let mut workers = Vec::new();
     for queue in LATE.iter().chain([&EARLY]) {
         for _ in 0..WORKERS {

@@ -1,6 +1,6 @@
 //! The workloads with transactions, scripts and pipelines, on keys without hash tags. They need an endpoint or a proxy.
 
-use super::{Kind, Start, Underway, bank, pipelines, transaction, watch};
+use super::{Kind, Start, Underway, bank, overlap, pipelines, transaction, watch};
 
 /// Groups of keys with numbers from this one on have no hash tag.
 const FIRST_UNTAGGED: u64 = 1 << 40;
@@ -32,6 +32,7 @@ pub const ACROSS_SLOTS: &[Kind] = &[
         start: |start| untagged(&bank::SCRIPTS, start),
     },
     pipelines::KIND,
+    overlap::KIND,
 ];
 
 fn untagged(kind: &Kind, start: Start) -> Box<dyn Underway> {

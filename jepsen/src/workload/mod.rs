@@ -16,6 +16,7 @@ mod keys;
 mod limiter;
 mod load;
 mod lock;
+mod overlap;
 mod pipelines;
 mod pubsub;
 mod queue;
@@ -27,6 +28,7 @@ mod watch;
 
 use std::fmt::Display;
 
+use kvorum_testkit::check::increments::CACHED_PREFIX;
 use kvorum_testkit::check::search::{Finds, Step};
 use kvorum_testkit::client::{Client, Outcome};
 use kvorum_testkit::random::Random;
@@ -54,6 +56,11 @@ impl Kind {
     /// The line of configuration that all servers need for it, if any.
     pub fn setting(&self) -> Option<&'static str> {
         (self.name == followers::LINEARIZABLE.name).then_some("follower-reads = \"linearizable\"")
+    }
+
+    /// The flags that a proxy needs for it.
+    pub(crate) fn proxy_flags(&self) -> &'static [&'static str] {
+        if self.name == overlap::KIND.name { &["--cache-prefixes", CACHED_PREFIX] } else { &[] }
     }
 
     /// Whether the cluster needs `cross-slot yes` for it.

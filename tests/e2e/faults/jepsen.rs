@@ -77,6 +77,7 @@ fn across_shards_requests_are_strictly_serializable() {
         ("cross-bank", "kill reshard", via(Via::Proxy)),
         ("cross-scripts", "restart pause reshard", via(Via::Proxy)),
         ("cross-pipelines", "kill pause reshard", via(Via::Proxy)),
+        ("overlap", "kill pause partition reshard", via(Via::Proxy)),
     ]);
 }
 

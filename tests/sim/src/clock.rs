@@ -18,6 +18,8 @@ pub(crate) struct MachineClock {
     /// Error of the wall clock in milliseconds.
     wrong_ms: Mutex<i64>,
     absence: Mutex<Absence>,
+    /// The times during which a hypervisor has stopped the monotonic clock, also for Raft.
+    standstill: Mutex<Absence>,
 }
 
 /// The tasks of a suspended process keep running here, so it learns of its pauses from a clock of its own.
@@ -34,7 +36,14 @@ const EPOCH_MS: i64 = 1_790_000_000_000;
 
 impl MachineClock {
     pub(crate) fn new(origin: Instant, booted: Duration, drift_ppm: i64) -> MachineClock {
-        MachineClock { origin, booted, drift_ppm, wrong_ms: Mutex::new(0), absence: Mutex::default() }
+        MachineClock {
+            origin,
+            booted,
+            drift_ppm,
+            wrong_ms: Mutex::new(0),
+            absence: Mutex::default(),
+            standstill: Mutex::default(),
+        }
     }
 
     /// Makes the wall clock jump: from now on it is wrong by this much; 0 makes it right.
@@ -60,7 +69,21 @@ impl MachineClock {
         }
     }
 
+    /// Stops the monotonic clock, or lets it go on from where it has stopped.
+    pub(crate) fn stand_still(&self, is_stopped: bool) {
+        let now = self.running();
+        let mut standstill = self.standstill.lock();
+        if let Some(since) = std::mem::replace(&mut standstill.since, is_stopped.then_some(now)) {
+            standstill.uncounted += now - since;
+        }
+    }
+
     fn elapsed(&self) -> Duration {
+        let standstill = self.standstill.lock();
+        standstill.since.unwrap_or_else(|| self.running()) - standstill.uncounted
+    }
+
+    fn running(&self) -> Duration {
         let truly = i64::try_from(self.origin.elapsed().as_nanos()).unwrap_or(i64::MAX);
         let felt = truly + truly / 1_000_000 * self.drift_ppm;
         Duration::from_nanos(felt.unsigned_abs())

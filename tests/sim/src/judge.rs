@@ -12,11 +12,14 @@ use kvorum_testkit::check::history::{Action, Ending, Operation};
 use kvorum_testkit::check::register::{self, Verdict};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::broadcast;
 
 /// The collected facts of a run, and the first violation.
 pub(crate) struct Checker {
+    /// Leases may then overlap, and reads must not depend on them.
+    pub(crate) stops_clocks: AtomicBool,
     facts: Mutex<Facts>,
     steps: broadcast::Sender<&'static str>,
     pub(crate) durability: Durability,
@@ -59,6 +62,7 @@ impl Checker {
             steps: broadcast::Sender::new(1024),
             durability,
             cuts: Mutex::default(),
+            stops_clocks: AtomicBool::new(false),
         }
     }
 

@@ -146,6 +146,9 @@ struct Variant {
     /// Run clients of the endpoint that fill caches beside protected databases instead
     #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle", "endpoint", "messages", "cross_slot", "stalls"])]
     protection: bool,
+    /// Run clients that share connections to two proxies with caches instead
+    #[arg(long, conflicts_with_all = ["moves", "long_promises", "lifecycle", "endpoint", "messages", "cross_slot", "stalls", "protection"])]
+    proxies: bool,
 }
 
 fn main() -> Result<ExitCode> {
@@ -170,6 +173,8 @@ fn main() -> Result<ExitCode> {
                 endpoint::stalls::run(seed, trace)
             } else if variant.protection {
                 endpoint::protection::run(seed, trace)
+            } else if variant.proxies {
+                endpoint::proxies::run(seed, trace)
             } else if variant.messages {
                 endpoint::messages::run(seed, trace)
             } else {
@@ -266,6 +271,7 @@ fn simulate(seed: u64, variant: &Variant, trace: bool) -> Result<Output> {
     command.args(variant.cross_slot.then_some("--cross-slot"));
     command.args(variant.stalls.then_some("--stalls"));
     command.args(variant.protection.then_some("--protection"));
+    command.args(variant.proxies.then_some("--proxies"));
     if let Some(bug) = &variant.bug {
         command.args(["--bug", bug]);
     }

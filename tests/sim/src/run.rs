@@ -343,6 +343,9 @@ async fn sample(directory: Directory, servers: u64, judge: Arc<Checker>, trace: 
                 }
             }
         }
+        if judge.stops_clocks.load(std::sync::atomic::Ordering::Relaxed) {
+            continue;
+        }
         for (shard, holders) in holders {
             judge.hold(invariant_leases_never_overlap(shard, &holders));
         }

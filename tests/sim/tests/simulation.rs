@@ -74,6 +74,13 @@ fn caches_overflow_and_no_protected_key_is_evicted() {
     assert_passes(&simulator(&["check", "--protection", "--first", &first_seed(), "--seeds", seeds]));
 }
 
+/// Odd seeds add the session faults, even ones random faults, and every fifth has lease reads.
+#[test]
+fn proxies_overlap_rounds_and_keep_their_promises() {
+    let seeds = repetitions(by_stage("2", "10"), "200");
+    assert_passes(&simulator(&["check", "--proxies", "--first", &first_seed(), "--seeds", seeds]));
+}
+
 /// Every seed injects all session faults. Six seeds combine both chunk sizes with and without random faults.
 #[test]
 fn endpoints_run_every_write_once_and_hide_faults() {

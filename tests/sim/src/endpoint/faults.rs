@@ -155,7 +155,7 @@ async fn reshard(nemesis: &Nemesis, reshard: Reshard) -> Result<(), String> {
 }
 
 /// Transfers the leadership of all shards to a machine.
-async fn lead_all(nemesis: &Nemesis, machine: u64) -> Result<(), String> {
+pub(super) async fn lead_all(nemesis: &Nemesis, machine: u64) -> Result<(), String> {
     let deadline = Instant::now() + TIMEOUT;
     for shard in [ShardId(0), ShardId(1)] {
         let target = || nemesis.directory.get(machine)?.node.shard(shard);

@@ -9,6 +9,7 @@ mod faults;
 mod history;
 pub(crate) mod messages;
 pub(crate) mod protection;
+pub(crate) mod proxies;
 pub(crate) mod stalls;
 mod wires;
 mod workload;

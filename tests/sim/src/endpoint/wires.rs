@@ -62,7 +62,8 @@ impl Wires {
         process.environment.spawn(watchdog);
     }
 
-    async fn dial(
+    /// Connects a machine to the replica of a shard on another.
+    pub(super) async fn dial(
         self,
         (from, here): (u64, Environment),
         to: Option<u64>,
@@ -120,7 +121,7 @@ impl Wires {
         }
     }
 
-    async fn travel(&self, from: u64, to: u64) {
+    pub(super) async fn travel(&self, from: u64, to: u64) {
         while self.network.travel(from, to).await.is_err() {
             sleep(RETRANSMISSION).await;
         }

@@ -6,6 +6,7 @@
 pub mod counter;
 pub mod cycles;
 pub mod history;
+pub mod increments;
 pub mod ledger;
 pub mod register;
 pub mod search;

@@ -173,6 +173,20 @@ enum Job<'a> {
     Command(Vec<u8>),
     Transaction(&'a Transaction<'a>),
     Pipeline(&'a [Request]),
+    /// A pipeline whose requests each leave in a write of their own.
+    Trickle(&'a [Request]),
+}
+
+async fn trickle(connection: &mut Connection, requests: &[Request]) -> io::Result<Vec<Value>> {
+    for request in requests {
+        connection.send(request).await?;
+        tokio::task::yield_now().await;
+    }
+    let mut replies = Vec::new();
+    for _ in requests {
+        replies.push(connection.receive().await?);
+    }
+    Ok(replies)
 }
 
 impl Job<'_> {
@@ -185,6 +199,14 @@ impl Job<'_> {
                 replied.map(Outcome::of_reply).map_err(|e| Outcome::Unknown(e.to_string()))
             }
             Job::Transaction(transaction) => transaction.run(connection, limit).await,
+            Job::Trickle(requests) => {
+                let replied = tokio::time::timeout(limit, trickle(connection, requests)).await;
+                let replies = replied
+                    .map_err(io::Error::from)
+                    .flatten()
+                    .map_err(|e| Outcome::Unknown(e.to_string()))?;
+                Ok(Outcome::Ok(Value::Array(replies)))
+            }
             Job::Pipeline(requests) => {
                 let replied = connection.pipeline_within(limit, requests).await;
                 replied
@@ -386,6 +408,11 @@ impl Client {
     /// Sends requests together to an endpoint or a proxy. The outcome has an array of their replies, which may be errors.
     pub async fn pipeline(&mut self, requests: &[Request]) -> Outcome {
         self.run(0, &Job::Pipeline(requests)).await
+    }
+
+    /// The same, but each request leaves by itself, as those of a multiplexer's callers do.
+    pub async fn trickle(&mut self, requests: &[Request]) -> Outcome {
+        self.run(0, &Job::Trickle(requests)).await
     }
 
     /// Runs a command that reads on a follower of its key's slot, after READONLY. `choice` selects one of the followers. There is only one attempt.

@@ -9,6 +9,7 @@ mod lifecycle;
 mod like_redis;
 mod messages;
 mod order;
+mod shortcuts;
 mod successor;
 
 use anyhow::{Context, Result, ensure};
