@@ -70,6 +70,8 @@ struct ImageArgs {
 enum Bench {
     /// Sessions, a cache and counters on a data port and through the proxy, as ratios to Valkey (`KVORUM_VALKEY`) or Redis with two replicas
     Jobs(throughput::jobs::Args),
+    /// The jobs of a web application in a model of three cloud zones, beside three settings of Valkey (`KVORUM_VALKEY`); needs strace
+    Zones(throughput::zones::Args),
     /// Eleven redis-benchmark workloads on one shard, as ratios to Valkey (`KVORUM_VALKEY`) or Redis in the same run
     Peers(throughput::peers::Args),
     /// Instructions, allocations, task wake-ups, system calls and copied bytes per request, of each server and the proxy; needs Valgrind
@@ -185,6 +187,7 @@ fn run(task: Task) -> Result<()> {
         Task::Image(args) => image(&args),
         Task::Train(args) => block_on(train::run(&args)),
         Task::Bench(Bench::Jobs(args)) => block_on(throughput::jobs::run(&args)),
+        Task::Bench(Bench::Zones(args)) => block_on(throughput::zones::run(&args)),
         Task::Bench(Bench::Peers(args)) => block_on(throughput::peers::run(&args)),
         Task::Bench(Bench::Entry(args)) => block_on(throughput::entry::run(&args)),
         Task::Bench(Bench::Cluster(args)) => block_on(throughput::cluster::run(&args)),

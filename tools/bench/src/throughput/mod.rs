@@ -6,3 +6,4 @@ pub(crate) mod entry;
 pub(crate) mod jobs;
 pub(crate) mod latency;
 pub(crate) mod peers;
+pub(crate) mod zones;

@@ -17,6 +17,8 @@ use crate::wait::{self, Fatal};
 /// Time limit for loading its data.
 const LOADING_LIMIT: Duration = Duration::from_secs(120);
 
+const VALKEY_VERSION: &str = "valkey_version:9.1.";
+
 /// A redis-server on a free port of the loopback interface. Dropping this stops the server and removes its data.
 #[derive(Debug)]
 pub struct Redis {
@@ -61,7 +63,7 @@ impl Redis {
     fn start_valkey(arguments: &[&str]) -> Result<Redis> {
         let program =
             std::env::var_os("KVORUM_VALKEY").context("KVORUM_VALKEY is the path of valkey-server 9.1")?;
-        Redis::start_program(Path::new(&program), "valkey_version:9.1.", arguments)
+        Redis::start_program(Path::new(&program), VALKEY_VERSION, arguments)
     }
 
     fn start_program(program: &Path, version: &str, arguments: &[&str]) -> Result<Redis> {
@@ -119,12 +121,34 @@ impl Redis {
     /// # Errors
     /// Like [`Redis::valkey`], and when a replica does not connect.
     pub fn synced_trio(is_valkey: bool) -> Result<Vec<Redis>> {
-        let start = if is_valkey { Redis::start_valkey } else { Redis::start };
-        let synced = ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"];
-        let mut nodes = vec![start(&synced)?];
-        let port = nodes[0].port.to_string();
+        Redis::trio(if is_valkey { Redis::start_valkey } else { Redis::start }, true, Ok)
+    }
+
+    /// The same of this Valkey 9.1, with or without fsync. `detour` gives the address by which the replicas reach the master.
+    ///
+    /// # Errors
+    /// Like [`Redis::synced_trio`].
+    pub fn valkey_trio(
+        program: &Path,
+        syncs: bool,
+        detour: impl Fn(String) -> Result<String>,
+    ) -> Result<Vec<Redis>> {
+        Redis::trio(|arguments| Redis::start_program(program, VALKEY_VERSION, arguments), syncs, detour)
+    }
+
+    fn trio(
+        start: impl Fn(&[&str]) -> Result<Redis>,
+        syncs: bool,
+        detour: impl Fn(String) -> Result<String>,
+    ) -> Result<Vec<Redis>> {
+        let appends = if syncs { "yes" } else { "no" };
+        let settings =
+            ["--appendonly", appends, "--appendfsync", "always", "--repl-diskless-sync-delay", "0"];
+        let mut nodes = vec![start(&settings)?];
+        let master = detour(nodes[0].addr())?;
+        let (host, port) = master.rsplit_once(':').context("the master's address has no port")?;
         for _ in 0..2 {
-            let mut replica = start(&[&synced[..], &["--replicaof", "127.0.0.1", &port]].concat())?;
+            let mut replica = start(&[&settings[..], &["--replicaof", host, port]].concat())?;
             replica.wait(|connection| {
                 let info = connection.call(&["INFO", "replication"])?.text().unwrap_or_default();
                 ensure!(info.contains("master_link_status:up"), "{info}");
