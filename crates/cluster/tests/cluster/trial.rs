@@ -149,6 +149,9 @@ fn invariant_scripts_behind_entries_in_flight_equal_serial_execution() {
         } else {
             let steps = steps(&mut log);
             let before = leader.snapshot().dump();
+            // A script that was rolled back stays in its replica's own cache, which is not part of the state.
+            leader = ShardMachine::restore(&mut before.as_slice()).unwrap();
+            serial = ShardMachine::restore(&mut serial.snapshot().dump().as_slice()).unwrap();
             let trial = leader.trial_behind(in_flight.iter().map(Vec::as_slice), header, |work| work());
             let tried = trial.map(|trial| (trial.predicted_state().unwrap(), run_all(trial, &steps)));
             assert!(leader.snapshot().dump() == before, "trial {index} has left something");
@@ -159,12 +162,6 @@ fn invariant_scripts_behind_entries_in_flight_equal_serial_execution() {
                 assert!(behind.0 == parts, "trial {index} has other effects");
                 overlapped += usize::from(!in_flight.is_empty());
                 entry.expect(state);
-            } else {
-                // Scripts that were rolled back stay in the cache of the replica that has tried them.
-                for entry in in_flight.drain(..) {
-                    apply(&mut leader, &entry);
-                }
-                try_all(&mut leader, header, &steps);
             }
             entry.extend(&parts);
             expected = Some(data);
